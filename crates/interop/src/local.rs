@@ -14,14 +14,6 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Finds a free range.
-    ///
-    /// # Panics
-    /// If 1000 tries find none.
-    pub fn find() -> Ports {
-        Ports::find_at(&[0])
-    }
-
     /// Finds a free range at each of these distances from the base.
     fn find_at(offsets: &[u16]) -> Ports {
         for _ in 0..1000 {
@@ -60,14 +52,16 @@ impl Local {
     /// # Panics
     /// If there is no room for the directory, or no range of ports is free.
     pub fn empty() -> Local {
-        Local { place: tempfile::tempdir().expect("a temporary directory can be created"), ports: Ports::find() }
+        Local::with(Ports::find_at(&[0]))
     }
 
     /// Like [`Local::empty`], with ports for a second site and both links.
     pub fn for_two_sites() -> Local {
-        let mut local = Local::empty();
-        local.ports = Ports::find_at(&[0, 100, 400, 500]);
-        local
+        Local::with(Ports::find_at(&[0, 100, 400, 500]))
+    }
+
+    fn with(ports: Ports) -> Local {
+        Local { place: tempfile::tempdir().expect("a temporary directory can be created"), ports }
     }
 
     /// Starts a deployment with `quorate up` and `words`, and waits until it works.
@@ -102,13 +96,10 @@ impl Local {
 
 impl Drop for Local {
     fn drop(&mut self) {
-        let homes = ["quorate-local", "quorate-local/site-2"]
-            .into_iter()
-            .flat_map(|site| std::fs::read_dir(self.place().join(site)))
-            .flatten()
-            .flatten();
-        let logs: Vec<_> =
-            homes.map(|home| (home.file_name(), std::fs::read_to_string(home.path().join("log")))).collect();
+        let sites = ["quorate-local", "quorate-local/site-2"].map(|site| std::fs::read_dir(self.place().join(site)));
+        let homes = sites.into_iter().flatten().flatten().flatten();
+        let logs =
+            Vec::from_iter(homes.map(|home| (home.file_name(), std::fs::read_to_string(home.path().join("log")))));
         // This fails if nothing runs there.
         self.run("down --delete");
         for (name, log) in logs {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_stdx::Rng;
 
 use super::day::{Action, Step};
+use super::shared_faults::write;
 use super::site::{Done, Site};
 use crate::drawing::one_of;
 
@@ -72,7 +73,7 @@ impl Site {
         let hosts = self.destroyed().to_vec();
         let goal = format!("writes go on without the destroyed hosts {hosts:?}");
         self.note("sleep 3");
-        self.wait(&goal, |site| site.check_writes(&site.survivors()))?;
+        self.wait(&goal, |site| site.check_plain_ports(&site.survivors(), write))?;
         self.destruction = Destruction::None;
         self.deployment.reconnect(&hosts)?;
         self.start(&hosts)

@@ -24,7 +24,7 @@ impl Site {
     }
 
     /// Starts a server that becomes a replica of `primary`, unless the balancer decides otherwise.
-    fn add_replica(&mut self, primary: usize) -> Done {
+    pub(super) fn add_replica(&mut self, primary: usize) -> Done {
         let host = self.provide(Role::Server, primary)?;
         self.start(&[host])?;
         self.introduce(host, primary)?;
@@ -127,11 +127,6 @@ impl Site {
         self.remove(host)
     }
 
-    pub(super) fn add_node(&mut self, step: Step) -> Done {
-        let primary = self.primary(step)?;
-        self.add_replica(primary)
-    }
-
     pub(super) fn remove_node(&mut self, step: Step) -> Done {
         let largest = self.heal()?.into_iter().max_by_key(|(_, replicas)| replicas.len());
         let (primary, replicas) = largest.unwrap_or_default();
@@ -180,17 +175,12 @@ impl Site {
             }
             return Ok(());
         }
-        let pairs = self.pairs()?;
-        let (primary, replica) = step.choose(&pairs).ok_or_else(|| "no shard has exactly one replica".to_owned())?;
-        self.remove(primary)?;
+        let shards = self.heal()?;
+        let pairs = Vec::from_iter(shards.iter().filter(|(_, replicas)| replicas.len() == 1));
+        let (primary, replicas) = step.choose(&pairs).ok_or_else(|| "no shard has exactly one replica".to_owned())?;
+        self.remove(*primary)?;
         self.settle()?;
-        self.remove_from_shard(replica)
-    }
-
-    /// The shards that have one replica.
-    fn pairs(&mut self) -> Done<Vec<(usize, usize)>> {
-        let shards = self.heal()?.into_iter().filter(|(_, replicas)| replicas.len() == 1);
-        Ok(shards.map(|(primary, replicas)| (primary, replicas[0])).collect())
+        self.remove_from_shard(replicas[0])
     }
 
     pub(super) fn move_replica(&mut self, step: Step) -> Done {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use super::dataset::{TAGS, key};
+use super::dataset::TAGS;
 use super::day::Setting;
 use super::directives::ADMIN;
 use super::oracles::{Oracle, Violation};
 use super::services::SOURCE;
+use super::shared_faults::write;
 use super::site::{Done, Site};
 use crate::prometheus::Prometheus;
 use crate::router::Directory;
@@ -80,9 +80,9 @@ impl Site {
     }
 
     fn check_proxies(&self) -> Result<(), String> {
-        let seeds = PROXIES.map(|(port, _)| SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)).into();
+        let seeds = PROXIES.map(|(port, _)| localhost(port)).into();
         let proxies = Directory { seeds, tls: None, ..self.deployment.directory.get() };
-        let writes = Vec::from_iter((0..TAGS.len()).map(|tag| format!("SET {} 1", key(tag, "probe"))));
+        let writes = Vec::from_iter((0..TAGS.len()).map(write));
         for proxy in 0..PROXIES.len() {
             self.ask_at(&proxies, proxy, &writes)?;
         }
@@ -108,7 +108,7 @@ impl Site {
         let alerts = self.ask_prometheus(|prometheus| prometheus.coming_pages(JOB))?;
         if alerts.is_empty() {
             self.census.healthy_count += 1;
-        } else if self.is_healthy()? {
+        } else if self.status_code()? == Some(0) {
             let text = format!("status says healthy, but these alerts fire or are pending: {alerts:?}");
             self.violations.push(Violation { oracle: Oracle::Alerts, text });
         }
@@ -118,10 +118,6 @@ impl Site {
     fn status_code(&mut self) -> Done<Option<i32>> {
         let entries = self.deployment.endpoints(&self.deployment.servers());
         Ok(self.run_tool(&format!("status {entries}"))?.0)
-    }
-
-    fn is_healthy(&mut self) -> Done<bool> {
-        Ok(self.status_code()? == Some(0))
     }
 
     /// Whether `quorate status` says down, or reaches no host.

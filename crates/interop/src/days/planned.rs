@@ -2,7 +2,6 @@
 
 use quorate_client::Reply;
 
-use super::clients::LIMITS;
 use super::day::{Setting, Step, Target};
 use super::directives::{SENTINEL_PASSWORD, offsite_users, persistence};
 use super::site::{Done, Site};
@@ -105,7 +104,7 @@ impl Site {
     }
 
     /// Restarts these processes in turn, the primaries last, and waits for the deployment in between.
-    fn roll(&mut self, mut hosts: Vec<usize>, change: &dyn Fn(&mut Site, usize) -> Done) -> Done {
+    pub(super) fn roll(&mut self, mut hosts: Vec<usize>, change: &dyn Fn(&mut Site, usize) -> Done) -> Done {
         while !hosts.is_empty() {
             let primaries = self.deployment.primaries();
             let host = hosts.remove(hosts.iter().position(|host| !primaries.contains(host)).unwrap_or(0));
@@ -143,10 +142,6 @@ impl Site {
         healed
     }
 
-    pub(super) fn restart_each(&mut self) -> Done {
-        self.roll(self.deployment.all(), &|_, _| Ok(()))
-    }
-
     pub(super) fn upgrade(&mut self) -> Done {
         let new = Program::Quorate(self.builds.server.clone());
         self.model.apply(Step { action: super::Action::Upgrade, pick: 0, accident: None });
@@ -160,7 +155,8 @@ impl Site {
                 *program = new.clone();
             }
             if was_foreign {
-                site.adopt(host)?;
+                // The file of a former Redis or Valkey server gets the directives that only Quorate has.
+                site.configure(host, site.deployment.primaries().first().copied().unwrap_or(host))?;
             } else if site.deployment.role(host) == Role::Server {
                 if site.model.needs_login_at_sentinels() {
                     site.edit(host, "sentinel-login-pass", SENTINEL_PASSWORD)?;
@@ -171,12 +167,6 @@ impl Site {
             }
             Ok(())
         })
-    }
-
-    /// Gives the file of a former Redis or Valkey server the directives that only Quorate has.
-    fn adopt(&mut self, host: usize) -> Done {
-        let leader = self.deployment.primaries().first().copied();
-        self.configure(host, leader.unwrap_or(host))
     }
 
     /// Stops all processes at once, as the end of a compose file or a planned cut of power does. `meanwhile` runs
@@ -262,12 +252,9 @@ impl Site {
 
     /// Sends a request to a client port.
     fn order_all(&self, line: &str) -> Done {
-        let deployment = &self.deployment;
         let host = self.deployment.servers()[0];
-        let address = deployment.plain_address(host);
-        let directory = deployment.directory.get();
-        self.note(format!("cli {host} -p {} {}", address.port(), quoted(words(line))));
-        match deployment.lan.within(host, || directory.connect(address, LIMITS)?.call(&words(line)))? {
+        self.note(format!("cli {host} -p {} {}", self.deployment.plain_address(host).port(), quoted(words(line))));
+        match self.connect_plain(host)?.call(&words(line)) {
             Ok(Reply::Simple(_)) => Ok(()),
             other => Err(format!("the client port of host {host} answers {line} with {other:?}").into()),
         }

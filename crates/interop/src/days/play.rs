@@ -227,10 +227,10 @@ fn act(site: &mut Site, step: Step) -> Done {
     site.is_outage = step.action == Action::Outage || victim.is_some() && !site.deployment.sentinels().is_empty();
     match step.action {
         Action::Restart => site.restart(site.target(step, false)?, &|_, _| Ok(())),
-        Action::RestartEach => site.restart_each(),
+        Action::RestartEach => site.roll(site.deployment.all(), &|_, _| Ok(())),
         Action::RestartAll => site.restart_all(step, |site| victim.map_or(Ok(()), |host| site.lose_data(host))),
         Action::Handover => site.handover(step),
-        Action::AddNode => site.add_node(step),
+        Action::AddNode => site.add_replica(site.primary(step)?),
         Action::RemoveNode => site.remove_node(step),
         Action::ReplaceNode => site.replace_node(step),
         Action::AddShard => site.add_shard(step),

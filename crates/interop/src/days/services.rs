@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-use quorate_client::Reply;
+use quorate_client::{Client, Reply};
 use quorate_stdx::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -52,6 +52,16 @@ impl Drop for Service {
         // It may have ended already.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
+}
+
+fn silence(error: std::io::Error) -> String {
+    format!("does not answer: {error}")
+}
+
+/// Sends requests at once. An error among the replies is a failure, whose text lacks the server's name.
+pub(super) fn ask_all(client: &mut Client, lines: &[String]) -> Result<Vec<Reply>, String> {
+    let replies = pipeline(client, &Vec::from_iter(lines.iter().map(words))).map_err(silence)?;
+    first_error(&replies).map_or(Ok(replies), |error| Err(format!("answers {error}")))
 }
 
 impl Site {
@@ -200,13 +210,11 @@ impl Site {
         Ok(target)
     }
 
-    /// Sends requests to one of the seeds. An error among the replies is a failure.
+    /// Like [`ask_all`], at one of the seeds.
     pub(super) fn ask_at(&self, place: &Directory, seed: usize, lines: &[String]) -> Result<Vec<Reply>, String> {
         let address = place.seeds[seed];
-        let ask = || pipeline(&mut place.connect(address, LIMITS)?, &Vec::from_iter(lines.iter().map(words)));
-        let replies = self.deployment.as_client(ask)?;
-        let replies = replies.map_err(|error| format!("{address} does not answer: {error}"))?;
-        first_error(&replies).map_or(Ok(replies), |error| Err(format!("{address} answers {error}")))
+        let ask = || ask_all(&mut place.connect(address, LIMITS).map_err(silence)?, lines);
+        self.deployment.as_client(ask)?.map_err(|why| format!("{address} {why}"))
     }
 
     pub(super) fn say_at(&self, place: &Directory, seed: usize, line: &str) -> Result<String, String> {

@@ -13,9 +13,9 @@ use super::clients::LIMITS;
 use super::dataset::{TAGS, key};
 use super::day::Step;
 use super::oracles::{Oracle, Truth, Upheaval, Violation};
+use super::services::ask_all;
 use super::site::{Done, NODE_TIMEOUT, Site};
 use crate::harness::fault::Fault;
-use crate::router::{pipeline, words};
 
 /// The least duration of a fault. It is long enough for each kind of failover.
 const FAULT_TIME: Duration = NODE_TIMEOUT.saturating_mul(2);
@@ -37,17 +37,15 @@ enum Direction {
 }
 
 /// Sends a request for each tag. An error among the replies is a failure.
-fn ask_each_tag(client: &mut Client, host: usize, line: impl Fn(usize) -> String) -> Result<(), String> {
-    let requests = Vec::from_iter((0..TAGS.len()).map(line).map(words));
-    let replies = pipeline(client, &requests).map_err(|error| format!("host {host} does not answer: {error}"))?;
-    replies.iter().find_map(Reply::error).map_or(Ok(()), |error| Err(format!("host {host} answers {error}")))
+fn ask_each_tag(client: &mut Client, host: usize, line: fn(usize) -> String) -> Result<(), String> {
+    ask_all(client, &Vec::from_iter((0..TAGS.len()).map(line))).map(drop).map_err(|why| format!("host {host} {why}"))
 }
 
 fn read(tag: usize) -> String {
     format!("GET {}", key(tag, "plain1"))
 }
 
-fn write(tag: usize) -> String {
+pub(super) fn write(tag: usize) -> String {
     format!("SET {} 1", key(tag, "probe"))
 }
 
@@ -60,7 +58,7 @@ impl Site {
         connected.map_err(|error| format!("can't connect to {address}: {error}"))
     }
 
-    fn connect_plain(&self, host: usize) -> Result<Client, String> {
+    pub(super) fn connect_plain(&self, host: usize) -> Result<Client, String> {
         self.connect(self.deployment.plain_address(host))
     }
 
@@ -74,27 +72,16 @@ impl Site {
         })
     }
 
-    /// Checks that the client port of each of these hosts takes writes for all shards.
-    pub(super) fn check_writes(&self, hosts: &[usize]) -> Result<(), String> {
+    /// Checks that the client port of each of these hosts answers a request for all shards.
+    pub(super) fn check_plain_ports(&self, hosts: &[usize], line: fn(usize) -> String) -> Result<(), String> {
         for host in hosts {
-            ask_each_tag(&mut self.connect_plain(*host)?, *host, write)?;
-        }
-        Ok(())
-    }
-
-    /// The same with values that fill a packet.
-    fn check_large_writes(&self, hosts: &[usize]) -> Result<(), String> {
-        for host in hosts {
-            ask_each_tag(&mut self.connect_plain(*host)?, *host, |tag| write(tag) + &"0".repeat(2000))?;
+            ask_each_tag(&mut self.connect_plain(*host)?, *host, line)?;
         }
         Ok(())
     }
 
     fn check_reads(&self) -> Result<(), String> {
-        for host in self.survivors() {
-            ask_each_tag(&mut self.connect_plain(host)?, host, read)?;
-        }
-        Ok(())
+        self.check_plain_ports(&self.survivors(), read)
     }
 
     /// Waits until the next reply tells the success of `command`, or a machine is destroyed.
@@ -203,7 +190,8 @@ impl Site {
         let flaw = format!("the network has the fault {fault:?}");
         self.deployment.cause(&fault)?;
         self.hold(FAULT_TIME)?;
-        self.demand_of_all_hosts(&format!("writes go on while {flaw}"), |site| site.check_large_writes(&bystanders))?;
+        let fill_packets = |site: &Site| site.check_plain_ports(&bystanders, |tag| write(tag) + &"0".repeat(2000));
+        self.demand_of_all_hosts(&format!("writes go on while {flaw}"), fill_packets)?;
         self.demand_report(&flaw)?;
         Ok(self.deployment.mend()?)
     }

@@ -2,12 +2,14 @@
 
 use std::time::Instant;
 
+use clap::ValueEnum;
+
 use super::day::{Setting, Step};
 use super::oracles::{Oracle, Violation};
 use super::site::{Done, NODE_TIMEOUT, Site};
 use crate::harness::fault::{Ends, Fault, around};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Manner {
     KillReplicas,
     KillPrimaryAndReplica,
@@ -22,24 +24,12 @@ enum Manner {
     LockOutProxies,
 }
 
-const MANNERS: [Manner; 9] = [
-    Manner::KillReplicas,
-    Manner::KillPrimaryAndReplica,
-    Manner::PausePrimaryAndReplica,
-    Manner::Separate,
-    Manner::HangDisks,
-    Manner::FillMemory,
-    Manner::PauseWrites,
-    Manner::DemandReplicas,
-    Manner::LockOutProxies,
-];
-
 impl Site {
     /// The operator ends the fault when the page has come.
     pub(super) fn stand_still(&mut self, step: Step) -> Done {
         let primary = self.primary(step)?;
         let replicas = self.heal()?.remove(&primary).unwrap_or_default();
-        let mut manner = MANNERS[usize::from(step.pick) % MANNERS.len()];
+        let mut manner = step.rotate(Manner::value_variants().to_vec())[0];
         // A server that evicts would lose the dataset.
         if manner == Manner::FillMemory && (self.model.has(Setting::Maxmemory) || self.model.has(Setting::Cache)) {
             manner = Manner::DemandReplicas;

@@ -67,9 +67,9 @@ impl Site {
     }
 
     fn read_events(&mut self) -> Done<Vec<Value>> {
-        let entries = Vec::from_iter(self.deployment.all().into_iter().map(|host| self.deployment.endpoint(host)));
+        let entries = self.deployment.endpoints(&self.deployment.all());
         // A wrong clock is off by two days.
-        let (_, output) = self.run_tool(&format!("events --json --since 7d {}", entries.join(" ")))?;
+        let (_, output) = self.run_tool(&format!("events --json --since 7d {entries}"))?;
         let report: Value = serde_json::from_str(&output).unwrap_or_default();
         Ok(report["events"].as_array().cloned().unwrap_or_default())
     }

@@ -72,11 +72,8 @@ pub(crate) fn seconds(text: &str) -> Result<Duration, std::num::ParseIntError> {
 pub fn in_parallel<T: Send, R: Send>(jobs: usize, items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
     let queue = Mutex::new(items.into_iter().enumerate());
     let next = || queue.lock().expect("no thread panics while it takes an item").next();
-    let drain = || std::iter::from_fn(next).map(|(place, item)| (place, work(item))).collect::<Vec<_>>();
-    let mut results: Vec<(usize, R)> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(drain)).collect();
-        threads.into_iter().flat_map(|thread| thread.join().expect("a run does not panic")).collect()
-    });
+    let drain = |_| Vec::from_iter(std::iter::from_fn(next).map(|(place, item)| (place, work(item))));
+    let mut results = Vec::from_iter(crate::side_by_side(0..jobs.max(1), drain).into_iter().flatten());
     results.sort_by_key(|(place, _)| *place);
     results.into_iter().map(|(_, result)| result).collect()
 }

@@ -39,7 +39,7 @@ impl Site {
             self.sleep(FAULT_TIME / 2 / PIPELINES)?;
         }
         self.hold(FAULT_TIME / 2)?;
-        self.demand("writes go on beside a stalled reader", |site| site.check_writes(&site.survivors()))
+        self.demand("writes go on beside a stalled reader", |site| site.check_plain_ports(&site.survivors(), write))
     }
 
     /// Idle connections fill all client ports. Then a machine is destroyed, or the operator hands over. Earlier clients must go on.

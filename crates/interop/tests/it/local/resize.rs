@@ -1,7 +1,8 @@
 //! Tests `quorate up add` and `remove`, the self-forming cluster of `quorate up`, and the views without an address.
 
+use quorate_interop::cluster::{Router, ask_owner};
 use quorate_interop::local::Local;
-use quorate_interop::{Ran, Talk, await_data, await_that, connect, free_port, http, localhost, quorate, try_ask};
+use quorate_interop::{Ran, Talk, await_data, await_that, connect, free_port, http, localhost, quorate};
 use serde_json::Value;
 
 /// The names of all nodes that `quorate status` finds without an address.
@@ -13,26 +14,17 @@ fn status(local: &Local) -> Value {
     local.run("status --json").json()
 }
 
-/// Sends a request to a server, and follows a redirection.
-fn call(mut port: u16, line: &str) -> String {
-    let mut reply = String::new();
-    for _ in 0..3 {
-        reply = try_ask(localhost(port), line);
-        let Some((_, next)) = reply.rsplit_once(':').filter(|_| reply.contains("MOVED")) else { break };
-        port = next.parse().unwrap();
-    }
-    reply
-}
-
 fn fill(port: u16) {
+    let mut router = Router::new(localhost(port), None);
     for key in 0..20 {
-        await_that("the key is written", || call(port, &format!("SET key{key} {key}")) == "OK");
+        await_that("the key is written", || ask_owner(&mut router, &format!("SET key{key} {key}")) == "OK");
     }
 }
 
 fn require_keys(port: u16) {
+    let mut router = Router::new(localhost(port), None);
     for key in 0..20 {
-        await_data("the key is kept", || call(port, &format!("GET key{key}")) == key.to_string());
+        await_data("the key is kept", || ask_owner(&mut router, &format!("GET key{key}")) == key.to_string());
     }
 }
 
@@ -94,7 +86,7 @@ fn a_replica_that_restarts_follows_the_primary_that_has_replaced_the_removed_one
     await_that("both servers are healthy", || local.run("status --quiet").is_ok());
     // The new server takes the free name, with the directives of the others.
     assert!(local.must("up add").contains("healthy: 3 nodes"));
-    assert!(call(base, "INFO memory").contains("maxmemory:67108864") && call(base, "INFO").contains("role:slave"));
+    assert_eq!(["maxmemory", "role"].map(|name| connect(base).info(name)), ["67108864", "slave"]);
 }
 
 #[test]
