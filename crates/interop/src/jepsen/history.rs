@@ -39,7 +39,7 @@ pub(super) struct Transaction {
 }
 
 impl Outcome {
-    fn word(self) -> &'static str {
+    pub(super) fn word(self) -> &'static str {
         match self {
             Outcome::Ok => "ok",
             Outcome::Fail => "fail",

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use quorate_stdx::{Rng, seeds};
 
-use super::super::history::{Outcome, Step, Transaction};
+use super::super::history::Outcome::{Fail, Info, Ok};
+use super::super::history::{Step, Transaction, json};
+use super::super::second_opinion;
 use super::{Anomaly, check};
 use crate::{Record, linearize};
 
@@ -16,107 +18,68 @@ fn read(key: u32, list: &[u32]) -> Step {
     Step::Read { key, list: list.to_vec() }
 }
 
-/// The anomalies of a history. Each transaction has its times, its outcome and its steps, and a client of its own.
-fn anomalies(history: Vec<(u64, u64, Outcome, Vec<Step>)>) -> Vec<Anomaly> {
-    let transaction =
-        |(client, (called, returned, outcome, steps))| Transaction { client, called, returned, outcome, steps };
-    let history: Vec<Transaction> = (0..).zip(history).map(transaction).collect();
-    let report = check(&history);
-    println!("{report}\n{}", report.explanations().collect::<String>());
-    report.anomalies().collect()
+/// Reads transactions such as `20-40 ok a+3 b=12`, each of a client of its own. This one is called at 20 and returns at 40. It
+/// appends 3 to the list `a`, and reads the elements 1 and 2 in `b`.
+fn history(text: &str) -> Vec<Transaction> {
+    let step = |word: &str| {
+        let key = u32::from(word.as_bytes()[0] - b'a');
+        let elements = Vec::from_iter(word.chars().filter_map(|digit| digit.to_digit(10)));
+        if word.contains('+') { append(key, elements[0]) } else { read(key, &elements) }
+    };
+    let transaction = |(client, line): (u32, &str)| {
+        let words = Vec::from_iter(line.split([' ', '-']));
+        let [called, returned] = [words[0], words[1]].map(|time| time.parse().unwrap());
+        let outcome = [Ok, Info, Fail].into_iter().find(|outcome| outcome.word() == words[2]).unwrap();
+        Transaction { client, called, returned, outcome, steps: words[3..].iter().copied().map(step).collect() }
+    };
+    (0..).zip(text.split("; ")).map(transaction).collect()
 }
-
-use Outcome::{Fail, Info, Ok};
 
 #[test]
 fn a_correct_history_has_no_anomaly() {
-    let history = vec![
-        (0, 10, Ok, vec![append(0, 1)]),
-        // These two overlap, so their order is free.
-        (20, 40, Ok, vec![append(0, 3), read(0, &[1, 2, 3])]),
-        (30, 50, Ok, vec![read(0, &[1]), append(0, 2), append(1, 1)]),
-        // An append whose client gave up takes effect later, and another one never does.
-        (60, 70, Info, vec![append(0, 4)]),
-        (60, 70, Info, vec![append(0, 5)]),
-        (80, 90, Ok, vec![read(0, &[1, 2, 3])]),
-        (91, 99, Ok, vec![read(0, &[1, 2, 3, 4]), read(1, &[1])]),
-    ];
-    assert!(anomalies(history).is_empty());
+    // The second and the third overlap, so their order is free.
+    let certain = "0-10 ok a+1; 20-40 ok a+3 a=123; 30-50 ok a=1 a+2 b+1";
+    // An append whose client gave up takes effect later, and another one never does.
+    let history = history(&format!("{certain}; 60-70 info a+4; 60-70 info a+5; 80-90 ok a=123; 91-99 ok a=1234 b=1"));
+    assert!(check(&history).is_clean());
 }
 
 #[test]
-fn a_lost_append_is_found() {
-    let history = vec![(0, 10, Ok, vec![append(0, 1)]), (20, 30, Ok, vec![read(0, &[])])];
-    assert_eq!(anomalies(history), [Anomaly::LostAppend]);
+fn each_planted_anomaly_is_found() {
+    for (anomaly, text) in [
+        (Anomaly::LostAppend, "0-10 ok a+1; 20-30 ok a="),
+        (Anomaly::StaleRead, "0-10 ok a+1; 20-30 ok a=; 20-30 ok a=1"),
+        // The append is not acknowledged before both reads are over.
+        (Anomaly::BackInTime, "0-90 ok a+1; 10-20 ok a=1; 30-40 ok a="),
+        (Anomaly::AbortedRead, "0-10 fail a+1; 20-30 ok a=1"),
+        (Anomaly::Divergence, "0-90 info a+1; 0-90 info a+2; 0-90 ok a=12; 0-90 ok a=2"),
+        (Anomaly::Duplicate, "0-90 ok a+1; 0-90 ok a=11"),
+        (Anomaly::Unknown, "0-90 ok a=7"),
+        (Anomaly::LostUpdate, "0-90 ok a= a+1; 0-90 ok a+2; 0-90 ok a=21"),
+        (Anomaly::Incoherence, "0-90 ok a+1 a="),
+        // Each of two concurrent transactions misses the append of the other.
+        (Anomaly::Cycle, "0-90 ok a= b+1; 0-90 ok b= a+1; 0-99 ok a=1 b=1"),
+        // The times of the appends forbid their order.
+        (Anomaly::Cycle, "0-10 ok a+1; 20-30 ok a+2; 0-90 ok a=21"),
+    ] {
+        assert_eq!(Vec::from_iter(check(&history(text)).anomalies()), [anomaly], "{text}");
+    }
 }
 
 #[test]
-fn a_stale_read_is_found() {
-    let history =
-        vec![(0, 10, Ok, vec![append(0, 1)]), (20, 30, Ok, vec![read(0, &[])]), (20, 30, Ok, vec![read(0, &[1])])];
-    assert_eq!(anomalies(history), [Anomaly::StaleRead]);
-}
-
-#[test]
-fn a_read_that_goes_back_in_time_is_found() {
-    // The append is not acknowledged before both reads are over.
-    let history =
-        vec![(0, 90, Ok, vec![append(0, 1)]), (10, 20, Ok, vec![read(0, &[1])]), (30, 40, Ok, vec![read(0, &[])])];
-    assert_eq!(anomalies(history), [Anomaly::BackInTime]);
-}
-
-#[test]
-fn a_read_of_a_failed_append_is_found() {
-    let history = vec![(0, 10, Fail, vec![append(0, 1)]), (20, 30, Ok, vec![read(0, &[1])])];
-    assert_eq!(anomalies(history), [Anomaly::AbortedRead]);
-}
-
-#[test]
-fn reads_with_different_beginnings_are_found() {
-    let history = vec![
-        (0, 90, Info, vec![append(0, 1)]),
-        (0, 90, Info, vec![append(0, 2)]),
-        (0, 90, Ok, vec![read(0, &[1, 2])]),
-        (0, 90, Ok, vec![read(0, &[2])]),
-    ];
-    assert_eq!(anomalies(history), [Anomaly::Divergence]);
-}
-
-#[test]
-fn elements_that_appear_twice_or_from_nowhere_are_found() {
-    let history = vec![(0, 90, Ok, vec![append(0, 1)]), (0, 90, Ok, vec![read(0, &[1, 1])])];
-    assert_eq!(anomalies(history), [Anomaly::Duplicate]);
-    assert_eq!(anomalies(vec![(0, 90, Ok, vec![read(0, &[7])])]), [Anomaly::Unknown]);
-}
-
-#[test]
-fn an_append_between_the_steps_of_a_transaction_is_found() {
-    let history = vec![
-        (0, 90, Ok, vec![read(0, &[]), append(0, 1)]),
-        (0, 90, Ok, vec![append(0, 2)]),
-        (0, 90, Ok, vec![read(0, &[2, 1])]),
-    ];
-    assert_eq!(anomalies(history), [Anomaly::LostUpdate]);
-    let history = vec![(0, 90, Ok, vec![append(0, 1), read(0, &[])])];
-    assert_eq!(anomalies(history), [Anomaly::Incoherence]);
-}
-
-#[test]
-fn a_cycle_over_two_keys_is_found() {
-    // Each of two concurrent transactions misses the append of the other.
-    let history = vec![
-        (0, 90, Ok, vec![read(0, &[]), append(1, 1)]),
-        (0, 90, Ok, vec![read(1, &[]), append(0, 1)]),
-        (0, 99, Ok, vec![read(0, &[1]), read(1, &[1])]),
-    ];
-    assert_eq!(anomalies(history), [Anomaly::Cycle]);
-}
-
-#[test]
-fn appends_in_an_order_that_their_times_forbid_are_found() {
-    let history =
-        vec![(0, 10, Ok, vec![append(0, 1)]), (20, 30, Ok, vec![append(0, 2)]), (0, 90, Ok, vec![read(0, &[2, 1])])];
-    assert_eq!(anomalies(history), [Anomaly::Cycle]);
+fn the_second_opinion_finds_planted_anomalies() {
+    let judge = |rest| second_opinion::anomalies(&json(&history(&format!("0-5 ok a+1; 10-15 {rest}")))).unwrap();
+    assert_eq!(judge("ok a+2; 20-25 ok a=12"), [""; 0]);
+    for (name, rest) in [
+        ("a lost append", "ok a+2; 20-25 ok a=2"),
+        ("a stale read", "ok a+2; 20-25 ok a=1; 30-35 ok a=12"),
+        ("a read that goes back in time", "info a+2; 20-25 ok a=12; 30-35 ok a=1"),
+        ("a read of a failed append", "fail a+2; 20-25 ok a=12"),
+        ("appends in the wrong order", "ok a+2; 20-25 ok a=21"),
+        ("a duplicate", "ok a+2; 20-25 ok a=122"),
+    ] {
+        assert!(!judge(rest).is_empty(), "{name}");
+    }
 }
 
 /// A history that a single thread has made: each transaction takes effect at one moment. Its call and its return are
