@@ -9,9 +9,9 @@ pub(super) const COPIES: usize = 3;
 pub(super) const FAILURE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The same for a runbook that waits for several of them.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
-const NO_FILES: &str = "save \"\"";
-const LOG: &str = "appendonly yes";
-const SNAPSHOTS: &str = "save 3600 1";
+pub(super) const NO_FILES: &str = "save \"\"";
+pub(super) const LOG: &str = "appendonly yes";
+pub(super) const SNAPSHOTS: &str = "save 3600 1";
 /// Covers the phases of the timers, and a cache's second attempt to sync.
 pub(super) const TOLERANCE: Duration = Duration::from_secs(6);
 
