@@ -25,10 +25,9 @@ use serde_json::Value;
 
 use self::api::Api;
 use self::container::Entrance;
-use self::control_plane::ControlPlane;
 pub use self::network::Family;
 use self::network::Network;
-use crate::{Ran, Shared, Traffic, crash, peers};
+use crate::{Process, Ran, Shared, Traffic, crash, peers};
 
 /// The time between two looks of our controllers at the objects.
 const TICK: Duration = Duration::from_millis(200);
@@ -69,12 +68,12 @@ pub fn run(plan: Plan, work: impl FnOnce(&Kubernetes) + Send) {
     let on_node = move || {
         let network = Network::enter(plan.family);
         let place = tempfile::tempdir().expect("a directory can be created");
-        let (control_plane, api) = ControlPlane::start(&network, place.path());
+        let (control_plane, api) = control_plane::start(&network, place.path());
         let (containers, warnings, traffic) = Default::default();
         let kubernetes = Kubernetes { plan, place, helm, kubectl, network, api, containers, warnings, traffic };
         std::thread::scope(|scope| {
             // The threads end when this is dropped, also by a panic.
-            let _end = End { kubernetes: &kubernetes, control_plane };
+            let _end = End { kubernetes: &kubernetes, _control_plane: control_plane };
             let kubernetes = &kubernetes;
             for resource in api::WATCHED {
                 scope.spawn(move || kubernetes.api.watch(resource, || kubernetes.is_over()));
@@ -90,13 +89,13 @@ pub fn run(plan: Plan, work: impl FnOnce(&Kubernetes) + Send) {
 
 struct End<'a> {
     kubernetes: &'a Kubernetes,
-    control_plane: ControlPlane,
+    /// Its end, after that of the controllers, ends the watches.
+    _control_plane: Vec<Process>,
 }
 
 impl Drop for End<'_> {
     fn drop(&mut self) {
         self.kubernetes.traffic.end();
-        self.control_plane.stop();
     }
 }
 

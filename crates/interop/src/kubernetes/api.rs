@@ -42,21 +42,16 @@ impl Api {
         let tls = TlsConfig::builder().root_certs(RootCerts::from(authorities));
         let tls = tls.unversioned_rustls_crypto_provider(web.provider).build();
         let config = Agent::config_builder().tls_config(tls).proxy(None).http_status_as_error(false);
-        Api {
-            agent: config.timeout_recv_response(Some(crate::TIMEOUT)).build().into(),
-            url,
-            objects: Shared::default(),
-        }
+        let agent = config.timeout_recv_response(Some(crate::TIMEOUT)).build().into();
+        Api { agent, url, objects: Shared::default() }
     }
 
     /// Sends a request. PATCH merges its body into the object.
     pub(super) fn send(&self, method: &str, path: &str, body: Option<Value>) -> Result<Value, String> {
-        let answer = self.request(method, path, body).map_err(|error| format!("{method} {path}: {error}"))?;
-        let (status, text) = crate::http::read(answer).map_err(|error| format!("{method} {path}: {error}"))?;
-        if status < 300 {
-            Ok(serde_json::from_str(&text).unwrap_or_default())
-        } else {
-            Err(format!("{method} {path}: {text}"))
+        match self.request(method, path, body).and_then(crate::http::read) {
+            Ok((..300, text)) => Ok(serde_json::from_str(&text).unwrap_or_default()),
+            Ok((_, text)) => Err(format!("{method} {path}: {text}")),
+            Err(error) => Err(format!("{method} {path}: {error}")),
         }
     }
 

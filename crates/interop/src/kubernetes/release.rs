@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::api::{PODS, SECRETS, SERVICES};
-use super::{Kubernetes, control_plane, list, text};
+use super::{Kubernetes, list, text};
 use crate::certificates::Authority;
 use crate::router::{Directory, Discovery, Limits};
 use crate::{Ran, assert_in_time, await_that, crash};
@@ -149,13 +149,8 @@ impl<'a> Release<'a> {
         let login = vec![self.password()];
         let tls = self.tls.clone();
         let plan = Plan::new(Directory { login, tls, ..Directory::new(discovery, seeds) }, service).spread(KEYS);
-        Writers::start([Plan {
-            limits: LIMITS,
-            pace: Pace::Pause(WRITE_PAUSE),
-            insists: true,
-            reads_back: true,
-            ..plan
-        }])
+        let pace = Pace::Pause(WRITE_PAUSE);
+        Writers::start([Plan { limits: LIMITS, pace, insists: true, reads_back: true, ..plan }])
     }
 
     /// Takes the kubelet's warnings: crashes, failed probes and hooks, and pods that it had to kill.
@@ -211,7 +206,6 @@ impl<'a> Release<'a> {
         let event = |event: &Value| format!("{}: {}\n", event["involvedObject"]["name"], event["message"]);
         let events: String = list(&events["items"]).iter().map(event).collect();
         crash::show_log(&format!("{}/events", self.namespace), &events);
-        control_plane::show_logs(self.kubernetes.place.path());
     }
 }
 

@@ -61,17 +61,11 @@ fn all_runs() -> Vec<Run> {
             runs.push(run);
         }
     }
-    runs.push(Run {
-        name: "store".to_owned(),
-        mode: Mode::Store,
-        has_volumes: true,
-        is_durable: true,
-        has_tls: true,
-        ..runs[0].clone()
-    });
+    let with_tls = Run { has_tls: true, ..runs[0].clone() };
+    runs.push(Run { name: "store".to_owned(), mode: Mode::Store, is_durable: true, ..with_tls.clone() });
     for (name, mode) in [("sentinel-standby", Mode::Sentinel), ("store-standby", Mode::Store)] {
         let steps = vec![Step::Install, Step::AddStandby];
-        runs.push(Run { name: name.to_owned(), mode, has_tls: true, steps, ..runs[0].clone() });
+        runs.push(Run { name: name.to_owned(), mode, steps, ..with_tls.clone() });
     }
     runs.into_iter().chain(upgrades).collect()
 }
@@ -102,15 +96,14 @@ fn the_chart_loses_no_write_on_a_real_control_plane() {
     };
     let released = variable("QUORATE_RELEASE").map(|path| (RELEASED_IMAGE.to_owned(), PathBuf::from(path)));
     let images = released.into_iter().chain([(IMAGE.to_owned(), binary().into())]).collect();
-    let mut results = Vec::new();
     kubernetes::run(Plan { family, dns_cache: Duration::from_secs(seconds), images }, |kubernetes| {
-        results = in_parallel(number("CHART_AT_ONCE", 4) as usize, runs, |run| {
+        let results = in_parallel(number("CHART_AT_ONCE", 4) as usize, runs, |run| {
             catch_unwind(AssertUnwindSafe(|| run.play(kubernetes, seconds)))
                 .inspect_err(|_| println!("{} FAILED", run.name))
         });
+        // The message of each panic is printed already. The control plane shows its logs if it ends during one.
+        for result in results {
+            result.unwrap_or_else(|panic| resume_unwind(panic));
+        }
     });
-    // The message of each panic is printed already.
-    for result in results {
-        result.unwrap_or_else(|panic| resume_unwind(panic));
-    }
 }

@@ -5,13 +5,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_client::Reply;
 use quorate_interop::kubernetes::Kubernetes;
-use quorate_interop::kubernetes::release::KEYS;
-use quorate_interop::kubernetes::release::{NAME, Release};
+use quorate_interop::kubernetes::release::{KEYS, NAME, Release};
 use quorate_interop::router::{Discovery, error_code, text, texts};
 use quorate_interop::writers::{Notice, Writers};
-use quorate_interop::{assert_in_time, await_data, chart, is_measurement};
+use quorate_interop::{Ran, assert_in_time, await_data, chart, field, is_measurement, repository};
 use serde_json::{Value, json};
 
 /// The default of the chart.
@@ -246,10 +244,8 @@ impl Operator<'_> {
         if is_smooth && self.run.mode != Mode::Replication && is_measurement() {
             assert_in_time!(wait < LONGEST_WAIT, "{name} {step:?} has held writes back for {wait:?}: {notices:?}");
         }
-        format!(
-            "{service}: {} writes so far, longest wait or pause {wait:.1?}, repeated {notices:?}",
-            load.acknowledged()
-        )
+        let writes = load.acknowledged();
+        format!("{service}: {writes} writes so far, longest wait or pause {wait:.1?}, repeated {notices:?}")
     }
 
     fn await_health(&self) {
@@ -269,7 +265,7 @@ impl Operator<'_> {
             }
             for sentinel in self.release.names("sentinel") {
                 let known = self.release.ask(&sentinel, &["SENTINEL", "REPLICAS", "mymaster"]);
-                let count = if let Some(Reply::Array(replicas)) = known { replicas.len() } else { 0 };
+                let count = known.map_or(0, |replicas| replicas.items().len());
                 expect("replicas that a Sentinel knows", count, self.servers - 1)?;
             }
             match self.run.mode {
@@ -287,7 +283,7 @@ impl Operator<'_> {
 
     fn field(&self, pod: &str, words: &[&str], name: &str) -> String {
         let info = self.release.ask(pod, words).and_then(text).unwrap_or_default();
-        info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().to_owned()
+        field(&info, name).to_owned()
     }
 
     fn number(&self, pod: &str, words: &[&str], name: &str) -> usize {
@@ -339,9 +335,8 @@ impl Operator<'_> {
 
     fn install_released(&mut self) {
         let place = tempfile::tempdir().unwrap();
-        let mut extract = Command::new("sh");
-        extract.args(["-c", "git archive 582cc95:deploy/helm/quorate | tar -x -C \"$0\""]).arg(place.path());
-        assert!(extract.current_dir(chart::directory().join("../../..")).status().unwrap().success());
+        let extract = "git archive 582cc95:deploy/helm/quorate | tar -x -C \"$0\"";
+        Ran::of(Command::new("sh").args(["-c", extract]).arg(place.path()).current_dir(repository(""))).must();
         let mut values = self.values.clone();
         values.as_object_mut().unwrap().retain(|name, _| !["durable", "dnsCacheSeconds"].contains(&name.as_str()));
         values["image"] = json!(RELEASED_IMAGE);
@@ -422,9 +417,8 @@ impl Operator<'_> {
         let before = self.uids("server");
         let servers = self.release.names("server");
         for pod in pods {
-            self.release
-                .send("DELETE", "api/v1", &format!("pods/{pod}"), Some(json!({ "gracePeriodSeconds": grace })))
-                .unwrap();
+            let options = json!({ "gracePeriodSeconds": grace });
+            self.release.send("DELETE", "api/v1", &format!("pods/{pod}"), Some(options)).unwrap();
         }
         self.await_replaced(&before, pods.iter().filter(|pod| servers.contains(pod)).count());
     }
@@ -436,7 +430,7 @@ impl Operator<'_> {
         }
         let is_behind = |pod: &String| {
             let info = self.release.ask(pod, &["INFO", "replication"]).and_then(text).unwrap_or_default();
-            let offset = info.lines().find_map(|line| line.strip_prefix("master_repl_offset:")).unwrap_or("?");
+            let offset = field(&info, "master_repl_offset");
             info.lines().any(|line| line.contains("state=") && !line.contains(&format!(",offset={offset},")))
         };
         let _pauses: Vec<_> = self.loads.iter().map(|(_, load)| load.pause()).collect();
