@@ -14,7 +14,6 @@ const ALLOWED_SKIPS: &[(&str, &str)] = &[
     ("io_uring:", "container runtimes forbid it, and the server then uses epoll alone"),
     ("DEBUG DROP-FROM:", "containers may forbid filters on TCP sockets even to root"),
     ("mount:", "containers may forbid mounts even to root"),
-    ("dpkg --install: can't mount", "not every file system can be the base of an overlay"),
 ];
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use quorate_interop::local::Local;
@@ -11,9 +11,7 @@ use quorate_interop::{
     try_ask,
 };
 
-fn deploy(path: &str) -> PathBuf {
-    repository("deploy").join(path).canonicalize().unwrap()
-}
+use super::read;
 
 /// A shell in a directory that stands for the container: it has the image's programs, and receives the data.
 pub(crate) fn shell(directory: &Path) -> Command {
@@ -30,7 +28,7 @@ pub(crate) fn shell(directory: &Path) -> Command {
 /// Prepares `docker run quorate WORDS`.
 fn docker_run(directory: &Path, words: &str) -> Command {
     let mut shell = shell(directory);
-    shell.arg(deploy("docker/entrypoint.sh")).args(words.split(' '));
+    shell.arg(repository("deploy/docker/entrypoint.sh")).args(words.split(' '));
     shell
 }
 
@@ -65,7 +63,7 @@ fn a_container_with_a_deployment_lasts_until_it_is_stopped() {
 
 /// Prepares the health check of a container with this volume.
 pub(crate) fn health_check(directory: &Path) -> Command {
-    let file = std::fs::read_to_string(deploy("docker/Dockerfile")).unwrap();
+    let file = read("deploy/docker/Dockerfile");
     let line = file.lines().find(|line| line.starts_with("HEALTHCHECK")).unwrap();
     let words: Vec<String> = serde_json::from_str(line.split_once(" CMD ").unwrap().1).unwrap();
     let [sh, option, script] = &words[..] else { panic!("{words:?}") };
@@ -118,24 +116,17 @@ fn first_process(directory: &Path, script: &str) -> (Process, u32) {
 }
 
 #[test]
-fn the_first_process_ends_at_a_signal_before_it_has_read_its_configuration() {
+fn the_first_process_ends_at_a_signal_before_it_has_its_configuration_or_its_allocator() {
     let place = tempfile::tempdir().unwrap();
-    for (name, status) in [("-TERM", 143), ("-INT", 130)] {
-        let (mut parent, pid) = first_process(place.path(), "exec quorate server -");
-        signal(pid, name);
-        assert_eq!(parent.await_end(), Some(status));
-    }
-}
-
-#[test]
-fn the_first_process_ends_at_a_signal_before_its_allocator_has_started() {
-    let place = tempfile::tempdir().unwrap();
+    let reading = "exec quorate server -";
     // The allocator complains of the unknown option, and waits for room in the pipe.
     let fill = "mkfifo pipe; exec 2<>pipe; dd if=/dev/zero of=pipe oflag=nonblock 2>/dev/null";
-    let script = format!("{fill}; _RJEM_MALLOC_CONF=unknown:1 exec quorate --version");
-    let (mut parent, pid) = first_process(place.path(), &script);
-    signal(pid, "-TERM");
-    assert_eq!(parent.await_end(), Some(143));
+    let complaining = format!("{fill}; _RJEM_MALLOC_CONF=unknown:1 exec quorate --version");
+    for (script, name, status) in [(reading, "-TERM", 143), (reading, "-INT", 130), (&complaining, "-TERM", 143)] {
+        let (mut parent, pid) = first_process(place.path(), script);
+        signal(pid, name);
+        assert_eq!(parent.await_end(), Some(status), "{script}");
+    }
 }
 
 #[test]
@@ -222,7 +213,7 @@ fn a_sentinel_that_restarts_keeps_its_identity_and_its_vote() {
 /// No container engine runs here. So the programs that the build step calls only print their arguments.
 #[test]
 fn the_build_step_chooses_the_tools_for_each_processor() {
-    let file = std::fs::read_to_string(deploy("docker/Dockerfile")).unwrap();
+    let file = read("deploy/docker/Dockerfile");
     let (script, _) = file.split_once("<<END\n").unwrap().1.split_once("\nEND\n").unwrap();
     let place = tempfile::tempdir().unwrap();
     for name in ["apt-get", "rustup", "cargo", "x86_64-linux-gnu-strip", "aarch64-linux-gnu-strip"] {
@@ -251,7 +242,7 @@ fn the_build_step_chooses_the_tools_for_each_processor() {
 
 #[test]
 fn the_context_of_the_build_has_neither_builds_nor_data() {
-    let ignored = std::fs::read_to_string(deploy("../.dockerignore")).unwrap();
+    let ignored = read(".dockerignore");
     for pattern in [".git", "**/target", "**/quorate-local", "**/appendonlydir", "**/*.rdb"] {
         assert!(ignored.lines().any(|line| line == pattern), "{pattern}");
     }

@@ -86,17 +86,21 @@ fn no_pod_names_a_user_if_the_cluster_assigns_it() {
 }
 
 #[test]
-fn the_mode_store_is_one_shard_with_the_profile_behind_the_plain_port() {
-    let Some(documents) = manifests("quorate", &["--set", "mode=store,replicas=3"]) else { return };
+fn the_command_of_the_manual_starts_a_store_of_one_shard_with_the_profile_behind_the_plain_port() {
+    let page = super::read("docs/install.md");
+    let command = page.lines().find_map(|line| line.strip_prefix("    helm install quorate deploy/helm/quorate "));
+    let options = Vec::from_iter(command.unwrap().split(' ').filter(|word| *word != "--wait"));
+    let Some(documents) = manifests("quorate", &options) else { return };
     let named = |kind, name| named(&documents, kind, name).unwrap();
     assert_eq!(named("Service", "quorate")["spec"]["ports"][0]["targetPort"], "plain");
     let settings = &named("ConfigMap", "quorate-settings")["data"]["server.conf"];
     assert!(settings.as_str().unwrap().contains("\nprofile store"));
-    let command = named("StatefulSet", "quorate")["spec"]["template"]["spec"]["containers"][0]["command"].to_string();
-    assert!(
-        command.contains(r#""--mode","cluster""#) && command.contains(r#""--shards","1","--replicas","2""#),
-        "{command}"
-    );
+    let set = &named("StatefulSet", "quorate")["spec"];
+    assert_eq!(set["replicas"], 3);
+    let command = set["template"]["spec"]["containers"][0]["command"].to_string();
+    for words in [r#""--mode","cluster""#, r#""--shards","1","--replicas","2""#] {
+        assert!(command.contains(words), "{command}");
+    }
 }
 
 /// The scheduler ignores all spreading at a machine that lacks one of the keys, and a demand can leave a pod without a place.
@@ -252,17 +256,14 @@ fn the_pods_of_a_backup_and_of_links_work_with_the_password_tls_and_secrets_of_t
     for (site, names) in [&["backup", "link"][..], &["link"]].into_iter().enumerate() {
         let values =
             format!("mode=replication,replicas=1,link.standby={},link.peer=127.0.0.1:{}", site == 1, links[1 - site]);
-        let Some(documents) = manifests("db", &["-n", "shop", "--values", example.to_str().unwrap(), "--set", &values])
-        else {
-            return;
-        };
+        let options = ["-n", "shop", "--values", example.to_str().unwrap(), "--set", &values];
+        let Some(documents) = manifests("db", &options) else { return };
         let policy = of_kind(&documents, "NetworkPolicy")[0];
         assert_eq!(policy["spec"]["ingress"][2]["ports"], json!([{ "port": 7400 }]));
         let port = free_port();
         let server = Server::start(&Vec::from_iter(authority.options("tls", Some(port)).iter().map(String::as_str)));
         server.order("CONFIG SET tls-replication yes requirepass word");
-        clients.push(server.connect());
-        clients[site].order("AUTH word");
+        clients.push(server.log_in("word"));
         servers.push(server);
         for name in names {
             let places = [
@@ -331,16 +332,4 @@ fn all_pods_take_labels_and_annotations_as_text_and_keep_those_of_the_chart() {
             assert_eq!(pod["metadata"]["annotations"]["note"], "a: #b", "{pod}");
         }
     }
-}
-
-#[test]
-fn the_command_of_the_manual_starts_a_store() {
-    let page = std::fs::read_to_string(quorate_interop::repository("docs/install.md")).unwrap();
-    let command =
-        page.lines().find_map(|line| line.strip_prefix("    helm install quorate deploy/helm/quorate ")).unwrap();
-    let options = Vec::from_iter(command.split(' ').filter(|word| *word != "--wait"));
-    let Some(documents) = manifests("quorate", &options) else { return };
-    let settings = named(&documents, "ConfigMap", "quorate-settings").unwrap();
-    assert!(settings["data"]["server.conf"].as_str().unwrap().contains("profile store"), "{settings}");
-    assert_eq!(named(&documents, "StatefulSet", "quorate").unwrap()["spec"]["replicas"], 3);
 }

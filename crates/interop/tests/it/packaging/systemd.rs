@@ -41,6 +41,21 @@ example link 's/6379/6380/; s/OTHER-SITE:7400/127.0.0.1:7400 --standby --listen 
 systemctl enable --now quorate@east quorate@west quorate@new quorate-backup@east quorate-link@east quorate-link@west
 "#;
 
+const INSTALL: &str = "dpkg --install /media/quorate_*.deb";
+
+const PURGE: &str = r"
+wants=/etc/systemd/system/multi-user.target.wants
+mkdir -p $wants
+ln -s /lib/systemd/system/quorate@.service $wants/quorate@main.service
+ln -s /etc/systemd/system/quorate-own.service $wants
+dpkg --purge quorate
+[ ! -e /usr/bin/quorate ]
+[ ! -e /etc/quorate ]
+[ -s /var/lib/quorate/dump.rdb ]
+[ ! -L $wants/quorate@main.service ]
+[ -L $wants/quorate-own.service ]
+";
+
 fn ask(port: u16, request: &str) -> String {
     try_ask(localhost(port), request)
 }
@@ -58,18 +73,38 @@ fn restart_primary(container: &Container, unit: &str, [primary, replica]: [u16; 
     await_data("the new primary has the write", || ask(replica, "GET key") == "value");
 }
 
-/// Boots a container, and installs the package.
-fn installed(place: &Path) -> Option<Container> {
+/// Boots a container that has the package in `/media`.
+fn boot(place: &Path) -> Option<Container> {
     let container = peers::has_program("dpkg-deb").then(|| Container::boot(place))??;
     build_package(place);
-    container.run("dpkg --install /media/quorate_*.deb");
     Some(container)
+}
+
+#[test]
+fn without_systemd_the_package_is_installed_runs_as_its_user_and_is_purged_except_for_the_data() {
+    let place = tempfile::tempdir().unwrap();
+    let Some(container) = boot(place.path()) else { return };
+    // By this directory, programs know that systemd runs.
+    let said = container.run(&format!("rm -r /run/systemd/system; {INSTALL}"));
+    assert!(said.contains("systemctl enable --now quorate@main"), "it must tell how to start a server: {said}");
+    let as_its_user = "setpriv --reuid quorate --regid quorate --clear-groups";
+    let server = format!("{as_its_user} quorate server /etc/quorate/main.conf --dir /var/lib/quorate");
+    let stop = || {
+        await_that("the installed server answers", || ask(6379, "SET key value") == "OK");
+        assert_eq!(connect(6379).ask("SHUTDOWN SAVE"), "closed");
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| container.within(stop));
+        container.run(&format!("timeout 90 {server}"));
+    });
+    container.run(PURGE);
 }
 
 #[test]
 fn the_units_of_the_installed_package_rewrite_their_files_fail_over_and_restart() {
     let place = tempfile::tempdir().unwrap();
-    let Some(container) = installed(place.path()) else { return };
+    let Some(container) = boot(place.path()) else { return };
+    container.run(INSTALL);
     container.run(CONFIGURE);
     container.run("systemctl enable --now quorate@main quorate@second");
     container.within(|| {
@@ -111,7 +146,8 @@ fn the_units_of_the_installed_package_rewrite_their_files_fail_over_and_restart(
 #[test]
 fn the_units_of_a_backup_and_of_links_resume_after_a_kill_and_stop_without_loss() {
     let place = tempfile::tempdir().unwrap();
-    let Some(container) = installed(place.path()) else { return };
+    let Some(container) = boot(place.path()) else { return };
+    container.run(INSTALL);
     container.run(CONFIGURE_SITES);
     container.within(|| {
         let [mut east, mut west, mut new] = [6379, 6380, 6381].map(connect);
