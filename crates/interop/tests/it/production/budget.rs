@@ -18,12 +18,16 @@ use self::story::{Entry, Form, Incident, Load, Pace, Scene, Story, Work};
 
 fn play(story: &Story, directives: &str) {
     println!("{story:?}");
-    let Some(mut site) = Site::start_with(story, directives) else { return };
-    for (number, scene) in story.scenes.iter().enumerate() {
-        site.play(number, scene);
-    }
-    println!("{}", site.peaks());
+    let Some(mut site) = Site::start(story, directives) else { return };
+    site.play(story);
 }
+
+/// One load, without an incident.
+fn calm(entry: Entry, work: Work) -> Scene {
+    Scene { loads: vec![Load { entry, work }], incident: Incident::None }
+}
+
+const IDLE: Story = Story { shard_count: 1, fill_percent: 0, scenes: Vec::new() };
 
 fn play_drawn(shard_count: u8) {
     let first = setting("QUORATE_SEED", 0);
@@ -47,20 +51,17 @@ fn drawn_stories_hold_on_two_shards() {
 #[test]
 fn many_clients_write_8_mb_at_once_and_the_sync_set_stays() {
     let work = Work::Writes { clients: setting("QUORATE_WRITERS", 16) as usize, bytes: 8 << 20, form: Form::Pipeline };
-    let scene = |entry| Scene { loads: vec![Load { entry, work }], incident: Incident::None };
-    let story = Story { shard_count: 1, fill_percent: 20, scenes: vec![scene(Entry::Proxy), scene(Entry::Replica)] };
-    let Some(mut site) = Site::start(&story) else { return };
+    let scenes = vec![calm(Entry::Proxy, work), calm(Entry::Replica, work)];
+    let story = Story { shard_count: 1, fill_percent: 20, scenes };
+    let Some(mut site) = Site::start(&story, "") else { return };
     let changes = site.sync_set_changes();
-    for (number, scene) in story.scenes.iter().enumerate() {
-        site.play(number, scene);
-    }
-    println!("{}", site.peaks());
+    site.play(&story);
     assert_in_time!(site.sync_set_changes() == changes, "the sync set has changed");
 }
 
 #[test]
 fn a_proxy_follows_the_limit_of_its_container() {
-    let Some(site) = Site::start(&Story { shard_count: 1, fill_percent: 0, scenes: Vec::new() }) else { return };
+    let Some(site) = Site::start(&IDLE, "") else { return };
     let refusal = site.try_write(17 << 20).unwrap();
     assert!(refusal.ends_with("--max-memory of the proxy, which allows 16777216 bytes"), "{refusal}");
     site.resize_proxy(256 << 20);
@@ -71,7 +72,7 @@ fn a_proxy_follows_the_limit_of_its_container() {
 
 #[test]
 fn a_reply_exceeds_its_part_only_while_keys_leave_room() {
-    let Some(site) = Site::start(&Story { shard_count: 1, fill_percent: 0, scenes: Vec::new() }) else { return };
+    let Some(site) = Site::start(&IDLE, "") else { return };
     assert_eq!(site.try_write(1_000_000), None);
     assert_eq!(site.try_read(30), None);
     site.fill(92);
@@ -82,13 +83,11 @@ fn a_reply_exceeds_its_part_only_while_keys_leave_room() {
 #[test]
 fn the_parts_of_replies_from_two_shards_never_wait_for_each_other() {
     let work = Work::Reads { clients: 40, bytes: 3_000_000, form: Form::Spread, pace: Pace::Fast };
-    let scene = Scene { loads: vec![Load { entry: Entry::Primary, work }], incident: Incident::None };
-    play(&Story { shard_count: 2, fill_percent: 0, scenes: vec![scene] }, "");
+    play(&Story { shard_count: 2, fill_percent: 0, scenes: vec![calm(Entry::Primary, work)] }, "");
 }
 
 fn slow_reads(entry: Entry, clients: usize, bytes: usize, form: Form) -> Scene {
-    let work = Work::Reads { clients, bytes, form, pace: Pace::Slow };
-    Scene { loads: vec![Load { entry, work }], incident: Incident::None }
+    calm(entry, Work::Reads { clients, bytes, form, pace: Pace::Slow })
 }
 
 #[test]
@@ -109,14 +108,13 @@ fn long_replies_on_four_threads_stay_within_the_budget() {
     let scenes = vec![
         slow_reads(Entry::Proxy, 60, 3_000_000, Form::Transaction),
         slow_reads(Entry::Replica, 15, 8_000_000, Form::Script),
-        Scene { loads: vec![Load { entry: Entry::Primary, work: longest }], incident: Incident::None },
+        calm(Entry::Primary, longest),
     ];
     play(&Story { shard_count: 1, fill_percent: 70, scenes }, "network-threads 4");
 }
 
 #[test]
 fn a_hash_of_most_of_the_keys_is_renamed_and_saved_beside_a_backup() {
-    let load = Load { entry: Entry::Proxy, work: Work::Collection { bytes: 100_000_000 } };
-    let scene = Scene { loads: vec![load], incident: Incident::Backup };
+    let scene = Scene { incident: Incident::Backup, ..calm(Entry::Proxy, Work::Collection { bytes: 100_000_000 }) };
     play(&Story { shard_count: 1, fill_percent: 75, scenes: vec![scene] }, "");
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_interop::{assert_in_time, await_that};
+use quorate_interop::{assert_in_time, await_that, side_by_side};
 
 use super::application::Word::{Text, Value};
 use super::application::{Application, Heard};
@@ -14,6 +14,7 @@ use super::story::{Form, Pace, Work};
 const PIECE_BYTES: usize = 10_000;
 /// These tags have slots in both halves.
 const TAGS: [&str; 2] = ["{a}", "{b}"];
+const READ_SCRIPT: &str = "return redis.call('GET', KEYS[1])";
 const WRITE_SCRIPT: &str = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('INCR', KEYS[2])";
 const TOO_MANY_BYTES: usize = 50_000_000;
 
@@ -82,10 +83,9 @@ impl Clients {
     }
 
     fn store_hash(&self, application: &mut Application, bytes: usize) {
+        let key = self.key("hash");
         for field in 0..bytes / PIECE_BYTES {
-            application
-                .send(&[Text("HSET"), Text(&self.key("hash")), Text(&field.to_string()), Value(PIECE_BYTES)])
-                .unwrap();
+            application.send(&[Text("HSET"), Text(&key), Text(&field.to_string()), Value(PIECE_BYTES)]).unwrap();
         }
         self.require(application.hear(bytes / PIECE_BYTES));
     }
@@ -97,10 +97,8 @@ impl Clients {
             application.say(&format!("RENAME {from} {to}\r\nHLEN {to}"));
             let heard = application.hear(2);
             // The slots may be on two shards.
-            if heard
-                .as_ref()
-                .is_ok_and(|heard| heard.error.as_ref().is_some_and(|error| error.contains("memory-limit")))
-            {
+            let error = heard.as_ref().ok().and_then(|heard| heard.error.as_ref());
+            if error.is_some_and(|error| error.contains("memory-limit")) {
                 application.say(&format!("HLEN {from}"));
                 assert_eq!(self.require(application.hear(1)).number as usize, bytes / PIECE_BYTES);
                 return;
@@ -160,16 +158,12 @@ impl Clients {
                 self.hear_all(applications, 2, bytes);
             }
             Work::Connections { bytes, .. } => {
-                self.side_by_side(
-                    applications,
-                    8,
-                    |number, application| {
-                        self.send_write(application, number, bytes, Form::Script)
-                            .and_then(|_| application.flush())
-                            .unwrap();
-                    },
-                    |number, application| self.finish_write(application, number, Ok(1)),
-                );
+                let begin = |number, application: &mut Application| {
+                    self.send_write(application, number, bytes, Form::Script).unwrap();
+                    application.flush().unwrap();
+                };
+                let end = |number, application: &mut Application| self.finish_write(application, number, Ok(1));
+                self.in_threads(applications, 8, begin, end);
             }
             Work::Collection { bytes } => self.rename_and_save(&mut applications[0], bytes),
             Work::TooLarge => self.exceed_limits(&mut applications[0]),
@@ -178,7 +172,7 @@ impl Clients {
     }
 
     /// Each of `thread_count` threads calls `begin` for all of its clients, and then `end`.
-    fn side_by_side(
+    fn in_threads(
         &self,
         mut applications: Vec<Application>,
         thread_count: usize,
@@ -195,16 +189,12 @@ impl Clients {
                 self.done_count.fetch_add(1, Ordering::Relaxed);
             }
         };
-        std::thread::scope(|scope| {
-            for (index, own) in applications.chunks_mut(share).enumerate() {
-                scope.spawn(move || serve(index * share, own));
-            }
-        });
+        side_by_side(applications.chunks_mut(share).enumerate(), |(index, own)| serve(index * share, own));
     }
 
     fn each(&self, applications: Vec<Application>, work: impl Fn(usize, &mut Application) + Sync) {
         let thread_count = applications.len();
-        self.side_by_side(applications, thread_count, |_, _| {}, work);
+        self.in_threads(applications, thread_count, |_, _| {}, work);
     }
 
     fn hear_all(&self, applications: Vec<Application>, count: usize, bytes: usize) {
@@ -263,10 +253,8 @@ impl Clients {
         let heard = reply_count.and_then(|count| application.hear(count));
         let replied_count = heard.as_ref().map_or(0, |heard| heard.number);
         let is_done = self.judge(heard).is_some();
-        application.say(&format!(
-            "EVAL_RO \"return tonumber(redis.call('GET', KEYS[1]) or 0)\" 1 {}",
-            self.key(&number.to_string())
-        ));
+        let counter = self.key(&number.to_string());
+        application.say(&format!("EVAL_RO \"return tonumber(redis.call('GET', KEYS[1]) or 0)\" 1 {counter}"));
         let run_count = self.require(application.hear(1)).number;
         assert!(run_count == replied_count && run_count <= 1, "a write of {:?} has run {run_count} times", self.work);
         assert!(!is_done || run_count == 1, "a write of {:?} is lost", self.work);
@@ -291,9 +279,7 @@ impl Clients {
         let piece_count = bytes / PIECE_BYTES;
         match form {
             Form::Pipeline => application.send(&[Text("GET"), Text(&page)])?,
-            Form::Script => {
-                application.send(&[Text("EVAL"), Text("return redis.call('GET', KEYS[1])"), Text("1"), Text(&page)])?
-            }
+            Form::Script => application.send(&[Text("EVAL"), Text(READ_SCRIPT), Text("1"), Text(&page)])?,
             Form::Arguments => application.say(&format!("MGET{}", " {a}piece".repeat(piece_count))),
             Form::Spread => application.say(&format!("MGET{}", " {a}piece {b}piece".repeat(piece_count / 2))),
             Form::Skewed => application.say(&format!("MGET {{b}}piece{}", " {a}piece".repeat(piece_count - 1))),
@@ -317,10 +303,8 @@ impl Clients {
         let key = self.key("huge");
         let require_limit = |application: &mut Application, count| {
             let error = application.hear(count).expect("it stays connected").error.unwrap_or_default();
-            assert!(
-                ["maxmemory-clients", "--max-memory", "memory-limit"].iter().any(|it| error.contains(it)),
-                "{error:?}"
-            );
+            let limits = ["maxmemory-clients", "--max-memory", "memory-limit"];
+            assert!(limits.iter().any(|limit| error.contains(limit)), "{error:?}");
         };
         application.send(&[Text("SET"), Text(&key), Value(TOO_MANY_BYTES), Text("EX"), Text("900")]).unwrap();
         require_limit(application, 1);

@@ -1,16 +1,15 @@
 //! The hosts and the proxy of a story, its incidents, and the judgement of its processes.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 use quorate_interop::cgroup::Container;
+use quorate_interop::harness::fault::Fault;
 use quorate_interop::{
     Hosts, Process, Talk, assert_in_time, await_that, binary, free_port, is_healthy, localhost, memory_of,
 };
+use quorate_stdx::report_skip;
 
 use super::application::Application;
 use super::application::Word::{Text, Value};
@@ -35,29 +34,20 @@ pub(super) struct Site {
     proxy_address: SocketAddr,
     shard_count: u8,
     is_full: bool,
-    last_status: RefCell<String>,
 }
 
 impl Site {
     /// `None` if this machine has no cgroups for tests.
-    pub(super) fn start(story: &Story) -> Option<Site> {
-        Site::start_with(story, "")
-    }
-
-    pub(super) fn start_with(story: &Story, directives: &str) -> Option<Site> {
+    pub(super) fn start(story: &Story, directives: &str) -> Option<Site> {
         let hosts = 1..=3 * usize::from(story.shard_count);
         let mut limits = Vec::from_iter(hosts.clone().map(|host| (format!("host{host}"), HOST_BYTES)));
         limits.extend([("proxy".to_owned(), PROXY_BYTES), ("backup".to_owned(), HOST_BYTES)]);
         let shop = Hosts::empty();
         let mut containers = BTreeMap::new();
         for (name, bytes) in limits {
-            match Container::new(&format!("{}-{name}", shop.network), bytes) {
-                Ok(container) => containers.insert(name, container),
-                Err(error) => {
-                    quorate_stdx::report_skip(&format!("memory limits of the kernel: {error}"));
-                    return None;
-                }
-            };
+            let container = Container::new(&format!("{}-{name}", shop.network), bytes)
+                .inspect_err(|error| report_skip(&format!("memory limits of the kernel: {error}")));
+            containers.insert(name, container.ok()?);
         }
         let addresses = Vec::from_iter(hosts.clone().map(|host| format!("#.{host}")));
         shop.init(&format!("--no-tls --hosts {}", addresses.join(" ")));
@@ -69,7 +59,6 @@ impl Site {
             shard_count: story.shard_count,
             // The values that the loads write take the rest.
             is_full: story.fill_percent >= 75,
-            last_status: RefCell::default(),
         };
         for host in hosts {
             // A busy machine must cause no failover, and no request must give up during one.
@@ -89,32 +78,22 @@ impl Site {
         Some(site)
     }
 
-    fn spawn(&self, name: &str, line: &str) -> Process {
-        let log = File::options().append(true).create(true).open(self.shop.path(&format!("{name}.log"))).unwrap();
-        let mut command = self.containers[name].command(binary());
-        command.args(line.split(' ')).current_dir(self.shop.place.path());
-        Process::start(command.stdout(log.try_clone().unwrap()).stderr(log))
-    }
-
     fn start_host(&mut self, host: usize) {
-        let process =
-            self.spawn(&format!("host{host}"), &format!("server shop/{}.{host}/quorate.conf", self.shop.network));
-        self.shop.adopt(host, process);
+        let mut command = self.containers[&format!("host{host}")].command(binary());
+        command.arg("server").arg(self.shop.home(host).join("quorate.conf"));
+        self.shop.start_as(host, &mut command);
     }
 
     fn start_tool(&mut self, name: &'static str, line: &str) {
-        self.tools.insert(name, self.spawn(name, line));
-    }
-
-    fn log(&self, name: &str) -> String {
-        fs::read_to_string(self.shop.path(&format!("{name}.log"))).unwrap_or_default()
+        let mut command = self.containers[name].command(binary());
+        command.args(line.split(' ')).current_dir(self.shop.place.path());
+        self.tools.insert(name, Process::logged(&mut command, self.shop.path(&format!("{name}.log"))));
     }
 
     fn await_health(&self) {
         await_that("the store is healthy", || {
             self.require_no_kill();
-            let status = self.shop.run(binary(), "status shop");
-            self.last_status.replace(status.out.clone());
+            let status = self.shop.status();
             let has_members = status.out.matches("sync set of 3").count() >= usize::from(self.shard_count);
             // A full store has a warning.
             has_members
@@ -123,21 +102,15 @@ impl Site {
         });
     }
 
-    fn hosts(&self) -> Vec<usize> {
-        self.shop.hosts()
-    }
-
     fn primaries(&self) -> Vec<usize> {
-        Vec::from_iter(
-            self.hosts().into_iter().filter(|host| self.shop.client_at(*host, 6380).info("role") == "master"),
-        )
+        Vec::from_iter(self.shop.hosts().into_iter().filter(|host| self.shop.leads(*host)))
     }
 
     /// The primary of most keys, and then its replicas.
     fn shard(&self) -> Vec<usize> {
         let has_keys =
             |host: &usize| !self.shop.client_at(*host, 6380).ask("READONLY; EXISTS {a}piece").contains("MOVED");
-        let mut hosts = Vec::from_iter(self.hosts().into_iter().filter(has_keys));
+        let mut hosts = Vec::from_iter(self.shop.hosts().into_iter().filter(has_keys));
         let primaries = self.primaries();
         hosts.sort_by_key(|host| !primaries.contains(host));
         hosts
@@ -174,24 +147,28 @@ impl Site {
                 Entry::Replica => self.shop.socket_address(shard[1], 6379),
             };
             let name = format!("{number}.{index}");
-            let done_count = AtomicUsize::new(0);
-            all.push(Clients {
-                work,
-                address,
-                password: self.shop.password(),
-                name,
-                is_full: self.is_full,
-                done_count,
-            });
+            let password = self.shop.password();
+            all.push(Clients { work, address, password, name, is_full: self.is_full, done_count: 0.into() });
         }
         all
     }
 
-    pub(super) fn play(&mut self, number: usize, scene: &Scene) {
+    /// Plays all scenes, and prints the most resident memory of each process.
+    pub(super) fn play(&mut self, story: &Story) {
+        for (number, scene) in story.scenes.iter().enumerate() {
+            self.play_scene(number, scene);
+        }
+        let hosts = self.shop.hosts().into_iter().map(|host| (format!("host{host}"), self.shop[host].pid()));
+        for (name, pid) in hosts.chain(self.tools.iter().map(|(name, process)| (name.to_string(), process.id()))) {
+            println!("{name} {} MiB", memory_of(pid, "VmHWM") >> 20);
+        }
+    }
+
+    fn play_scene(&mut self, number: usize, scene: &Scene) {
         let began_at = Instant::now();
         if scene.incident == Incident::Backup && !self.tools.contains_key("backup") {
             self.start_tool("backup", "backup run shop location --dir spool");
-            await_that("the backup has its copy", || self.log("backup").contains("Up to date"));
+            await_that("the backup has its copy", || self.shop.read("backup.log").contains("Up to date"));
         }
         let shard = self.shard();
         let syncs_before = self.full_syncs();
@@ -214,7 +191,7 @@ impl Site {
         self.await_health();
         await_that("all rewrites have ended", || {
             self.require_no_kill();
-            self.hosts().iter().all(|host| self.shop.client_at(*host, 6380).figure("aof_rewrite_in_progress") == 0)
+            self.shop.hosts().iter().all(|host| self.shop.client_at(*host, 6380).figure("aof_rewrite_in_progress") == 0)
         });
         // No memory can hold all that a host misses while it is away.
         let kept_bytes = match scene.incident {
@@ -235,22 +212,21 @@ impl Site {
         match incident {
             Incident::None | Incident::Backup => {}
             Incident::SilentPrimary | Incident::SilentReplica => {
-                let process = &self.shop[if incident == Incident::SilentPrimary { primary } else { shard[2] }];
-                process.signal("-STOP");
-                let stopped_at = Instant::now();
-                await_that("the silence has lasted", || stopped_at.elapsed() >= SILENCE);
-                process.signal("-CONT");
+                let host = if incident == Incident::SilentPrimary { primary } else { shard[2] };
+                self.shop.suffer(&Fault::Pause(host), || {
+                    let stopped_at = Instant::now();
+                    await_that("the silence has lasted", || stopped_at.elapsed() >= SILENCE);
+                });
             }
             Incident::Handover => {
-                let handover = self.shop.run(binary(), &format!("handover --timeout 20000 shop/#.{primary}"));
+                let handover = self.shop.tool(&format!("handover --timeout 20000 host{primary}"));
                 assert_in_time!(handover.is_ok(), "{handover}");
             }
             Incident::Crash => self.shop.kill(primary),
             Incident::MovingSlots => {
                 let other = self.primaries().into_iter().find(|host| *host != primary).unwrap();
-                let line =
-                    format!("cluster reshard shop --from #.{primary}:6380 --to #.{other}:6380 --slots 500 --yes");
-                let moved = self.shop.run(binary(), &line);
+                let ends = format!("--from #.{primary}:6380 --to #.{other}:6380");
+                let moved = self.shop.tool(&format!("cluster reshard shop {ends} --slots 500 --yes"));
                 assert!(moved.is_ok() || self.is_full, "{moved}");
             }
         }
@@ -282,7 +258,7 @@ impl Site {
     }
 
     fn count_in_logs(&self, text: &str) -> usize {
-        self.hosts().iter().map(|host| self.log(&format!("host{host}")).matches(text).count()).sum()
+        self.shop.running().map(|host| host.log().matches(text).count()).sum()
     }
 
     /// INFO forgets those of a host that has restarted.
@@ -293,27 +269,15 @@ impl Site {
     pub(super) fn sync_set_changes(&self) -> usize {
         self.count_in_logs("Writes no longer wait for it") + self.count_in_logs("This server leads its shard")
     }
-
-    /// The most resident memory of each process.
-    pub(super) fn peaks(&self) -> String {
-        let hosts = self.hosts().into_iter().map(|host| (format!("host{host}"), self.shop[host].pid()));
-        let all = hosts.chain(self.tools.iter().map(|(name, process)| (name.to_string(), process.id())));
-        let peaks = all.map(|(name, pid)| format!("{name} {} MiB", memory_of(pid, "VmHWM") >> 20));
-        Vec::from_iter(peaks).join(", ")
-    }
 }
 
 impl Drop for Site {
     fn drop(&mut self) {
-        if !std::thread::panicking() {
-            return;
-        }
-        println!("{}", self.last_status.borrow());
-        for (name, container) in &self.containers {
-            let log = self.log(name);
-            let lines = Vec::from_iter(log.lines());
-            let last_lines = lines[lines.len().saturating_sub(20)..].join("\n");
-            println!("{name}, killed {} times for memory:\n{last_lines}", container.kill_count());
+        if std::thread::panicking() {
+            println!("{}", self.shop.status().out);
+            for (name, container) in &self.containers {
+                println!("{name} was killed {} times for memory", container.kill_count());
+            }
         }
     }
 }
