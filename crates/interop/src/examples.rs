@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_stdx::skip_without;
 
 use crate::peers::{conda_program, has_program, installed};
-use crate::{Process, Ran, repository};
+use crate::{Process, Ran, crash, repository};
 
 /// The examples that work with one store.
 pub const ALL: [&str; 5] = ["spring", "redisson", "jedis", "goredis", "rueidis"];
@@ -156,9 +156,7 @@ impl Example {
 impl Drop for Example {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log = std::fs::read_to_string(self.log.path()).unwrap_or_default();
-            let lines = Vec::from_iter(log.lines());
-            println!("the log of {} ends with:\n{}", self.name, lines[lines.len().saturating_sub(30)..].join("\n"));
+            crash::show_log(&self.name, &std::fs::read_to_string(self.log.path()).unwrap_or_default());
             println!("its last findings: {:#?}", Vec::from_iter(self.findings.iter().rev().take(5)));
         }
     }

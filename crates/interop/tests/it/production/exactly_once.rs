@@ -35,60 +35,49 @@ enum Keys {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Way {
+enum Way {
     Hosts,
     Proxy,
 }
 
-/// A store with a namespace for each host.
-pub(super) struct Site {
-    pub(super) proxy: Option<Server>,
-    pub(super) shop: Hosts,
-    hosts: usize,
+/// Starts a store with a namespace for each host.
+pub(super) fn start_apart(hosts: usize) -> Hosts {
+    // Otherwise the cluster begins with one shard, and takes its time to give scattered slots to the others.
+    let shop = Hosts::apart(hosts).found(hosts, &format!("--set cluster-shards={}", hosts / 3));
+    shop.await_agreement();
+    shop
 }
 
-impl Site {
-    pub(super) fn start(hosts: usize, way: Way) -> Site {
-        // Otherwise the cluster begins with one shard, and takes its time to give scattered slots to the others.
-        let shop = Hosts::apart(hosts).found(hosts, &format!("--set cluster-shards={}", hosts / 3));
-        shop.await_agreement();
-        Site { proxy: (way == Way::Proxy).then(|| shop.proxy("")), shop, hosts }
-    }
+/// The IDs of the proxy's other clients.
+fn connections(shop: &Hosts, proxy: Option<&Server>) -> BTreeSet<String> {
+    let Some(proxy) = proxy else { return BTreeSet::new() };
+    let list = shop.log_in(proxy.address()).ask("CLIENT LIST");
+    let others = list.lines().filter(|line| line.contains(" addr=127.") && !line.contains("cmd=client|list"));
+    others.filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+}
 
-    /// The IDs of the proxy's other clients.
-    fn connections(&self) -> BTreeSet<String> {
-        let Some(proxy) = &self.proxy else { return BTreeSet::new() };
-        let list = self.shop.log_in(proxy.address()).ask("CLIENT LIST");
-        let others = list.lines().filter(|line| line.contains(" addr=127.") && !line.contains("cmd=client|list"));
-        others.filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
-    }
+pub(super) fn draw_host(shop: &Hosts, rng: &mut Rng, fits: impl Fn(usize) -> bool) -> usize {
+    let count = shop.hosts().len() as u64;
+    (0..1000).map(|_| 1 + rng.below(count) as usize).find(|host| fits(*host)).expect("no host fits")
+}
 
-    pub(super) fn draw_host(&self, rng: &mut Rng, fits: impl Fn(usize) -> bool) -> usize {
-        (0..1000).map(|_| 1 + rng.below(self.hosts as u64) as usize).find(|host| fits(*host)).expect("no host fits")
-    }
-
-    pub(super) fn role(&self, host: usize) -> &'static str {
-        if self.shop.leads(host) { "primary" } else { "replica" }
-    }
-
-    /// The fault lasts until `meanwhile` returns.
-    pub(super) fn suffer(&mut self, kind: &str, host: usize, meanwhile: impl FnOnce()) {
-        let fault = match kind {
-            "kill" => Fault::Kill(host),
-            "freeze" => Fault::Pause(host),
-            "cut" => Fault::Cut(between(host, 0..=self.hosts)),
-            "peers" => Fault::Cut(between(host, 1..=self.hosts)),
-            "clients" => Fault::Cut(between(host, [0])),
-            "restart" => {
-                assert!(self.shop[host].shut_down());
-                self.shop.start(host);
-                return meanwhile();
-            }
-            "none" => return meanwhile(),
-            _ => panic!("QUORATE_FAULT_KINDS has the unknown kind {kind}"),
-        };
-        self.shop.suffer(&fault, meanwhile);
-    }
+/// The fault lasts until `meanwhile` returns.
+pub(super) fn suffer(shop: &mut Hosts, kind: &str, host: usize, meanwhile: impl FnOnce()) {
+    let fault = match kind {
+        "kill" => Fault::Kill(host),
+        "freeze" => Fault::Pause(host),
+        "cut" => Fault::Cut(between(host, 0..shop.len())),
+        "peers" => Fault::Cut(between(host, shop.hosts())),
+        "clients" => Fault::Cut(between(host, [0])),
+        "restart" => {
+            assert!(shop[host].shut_down());
+            shop.start(host);
+            return meanwhile();
+        }
+        "none" => return meanwhile(),
+        _ => panic!("QUORATE_FAULT_KINDS has the unknown kind {kind}"),
+    };
+    shop.suffer(&fault, meanwhile);
 }
 
 struct Library {
@@ -100,14 +89,14 @@ struct Library {
 }
 
 impl Library {
-    fn start(site: &Site, name: &'static str, mut program: Command, rng: &mut Rng) -> Library {
-        program.arg(name).env("CA", site.shop.path("shop/ca.crt")).env("PASSWORD", site.shop.password());
-        if let Some(proxy) = &site.proxy {
+    fn start(shop: &Hosts, proxy: Option<&Server>, name: &'static str, mut program: Command, rng: &mut Rng) -> Library {
+        program.arg(name).env("CA", shop.path("shop/ca.crt")).env("PASSWORD", shop.password());
+        if let Some(proxy) = proxy {
             program.env("PROXY_PORT", proxy.port().to_string());
         }
-        let mut process = site.shop.within(0, || Process::start(program.stdin(Stdio::piped()).stdout(Stdio::piped())));
+        let mut process = shop.within(0, || Process::start(program.stdin(Stdio::piped()).stdout(Stdio::piped())));
         let answers = BufReader::new(process.stdout.take().unwrap());
-        Library { name, process, answers, gateways: TAGS.map(|_| site.draw_host(rng, |_| true)) }
+        Library { name, process, answers, gateways: TAGS.map(|_| draw_host(shop, rng, |_| true)) }
     }
 
     fn plans(&self, round: u64, keys: Keys, way: Way, network: &str) -> Value {
@@ -193,26 +182,27 @@ fn play(hosts: usize, way: Way, keys: Keys, default_faults: u64) {
     let all_kinds = if way == Way::Proxy { "clients,freeze,peers,kill,cut,restart" } else { "kill,freeze,cut,restart" };
     let kinds = std::env::var("QUORATE_FAULT_KINDS").unwrap_or_else(|_| all_kinds.to_owned());
     let rng = &mut Rng::new(setting("QUORATE_SEED", 1));
-    let mut site = Site::start(hosts, way);
-    let libraries =
-        &mut Vec::from_iter(programs.into_iter().map(|(name, program)| Library::start(&site, name, program, rng)));
+    let mut shop = start_apart(hosts);
+    let proxy = (way == Way::Proxy).then(|| shop.proxy(""));
+    let start = |(name, program)| Library::start(&shop, proxy.as_ref(), name, program, rng);
+    let libraries = &mut Vec::from_iter(programs.into_iter().map(start));
     let mut tallies = BTreeMap::<String, Tally>::new();
     for (round, kind) in (0..setting("QUORATE_FAULTS", default_faults)).zip(kinds.split(',').cycle()) {
         let role = if round >= 4 && rng.below(4) == 0 { "replica" } else { "primary" };
-        let victim = site.draw_host(rng, |host| site.role(host) == role);
+        let victim = draw_host(&shop, rng, |host| shop.leads(host) == (role == "primary"));
         for gateway in libraries.iter_mut().flat_map(|library| &mut library.gateways).filter(|host| **host == victim) {
-            *gateway = site.draw_host(rng, |host| host != victim);
+            *gateway = draw_host(&shop, rng, |host| host != victim);
         }
-        order_all(libraries, |library| library.plans(round, keys, way, &site.shop.network));
+        order_all(libraries, |library| library.plans(round, keys, way, &shop.network));
         await_progress(libraries);
 
         println!("fault {round}: {kind} of host {victim}, a {role}");
         let tally = tallies.entry(format!("{kind} {role}")).or_default();
-        let connections = site.connections();
-        site.suffer(kind, victim, || await_progress(libraries));
-        site.shop.await_agreement();
+        let before = connections(&shop, proxy.as_ref());
+        suffer(&mut shop, kind, victim, || await_progress(libraries));
+        shop.await_agreement();
         await_progress(libraries);
-        for id in connections.difference(&site.connections()) {
+        for id in before.difference(&connections(&shop, proxy.as_ref())) {
             tally.findings.push(json!({ "kind": "closed", "text": id }));
         }
         let mut longest_pause = 0.0;

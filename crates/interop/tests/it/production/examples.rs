@@ -19,7 +19,7 @@ use quorate_interop::{
 };
 use quorate_stdx::Rng;
 
-use super::exactly_once::{Site, Way};
+use super::exactly_once::{draw_host, start_apart, suffer};
 
 const BLIP: Duration = Duration::from_secs(1);
 const PROXY_COUNTERS: [&str; 4] =
@@ -40,11 +40,8 @@ impl Programs {
     /// `None` if a library is not installed.
     fn build(names: Vec<String>) -> Option<Programs> {
         let directory = tempfile::tempdir().unwrap();
-        let mut commands = Vec::new();
-        for name in names {
-            let command = build(&name, directory.path())?;
-            commands.push((name, command));
-        }
+        let built = names.into_iter().map(|name| build(&name, directory.path()).map(|command| (name, command)));
+        let commands = built.collect::<Option<_>>()?;
         Some(Programs { commands, _directory: directory })
     }
 
@@ -71,30 +68,6 @@ fn require_steps(examples: &mut [Example]) {
     assert_in_time!(stuck.is_empty(), "{stuck:?} succeed no more");
 }
 
-fn suffer(site: &mut Site, kind: &str, host: usize, meanwhile: impl FnOnce()) {
-    match kind {
-        "handover" => {
-            site.shop.tool(&format!("handover --login shop #.{host}:6380")).must();
-        }
-        "blip" => site.shop.suffer(&Fault::Cut(between(0, site.shop.hosts())), || std::thread::park_timeout(BLIP)),
-        _ => site.suffer(kind, host, meanwhile),
-    }
-}
-
-/// The proxy's counters tell its own errors from the timeouts of a library.
-fn report(site: &Site, examples: &[Example]) {
-    for example in examples {
-        println!("{}", example.summary());
-    }
-    let proxy = site.proxy.as_ref().unwrap();
-    let info = site.shop.log_in(proxy.address()).ask("INFO gateway");
-    for line in info.lines() {
-        if PROXY_COUNTERS.iter().any(|counter| line.starts_with(counter)) {
-            println!("{line}");
-        }
-    }
-}
-
 fn play_behind_a_proxy(hosts: usize, names: Vec<String>) {
     if !is_redis_installed() || !are_possible() {
         return;
@@ -102,26 +75,36 @@ fn play_behind_a_proxy(hosts: usize, names: Vec<String>) {
     let Some(mut programs) = Programs::build(names) else { return };
     let kinds = std::env::var("QUORATE_FAULT_KINDS").unwrap_or_else(|_| "kill,freeze,cut,handover,blip".to_owned());
     let rng = &mut Rng::new(setting("QUORATE_SEED", 1));
-    let mut site = Site::start(hosts, Way::Proxy);
-    let address = localhost(site.proxy.as_ref().unwrap().port()).to_string();
-    let password = site.shop.password();
-    let examples = &mut site.shop.within(0, || programs.start("single", &[address], Some(&password)));
+    let mut shop = start_apart(hosts);
+    let proxy = shop.proxy("");
+    let addresses = [proxy.address().to_string()];
+    let examples = &mut shop.within(0, || programs.start("single", &addresses, Some(&shop.password())));
     require_steps(examples);
     let mut findings = 0;
     for (round, kind) in (0..setting("QUORATE_FAULTS", 1)).zip(kinds.split(',').cycle()) {
         let spares_primary = round >= 5 && kind != "handover" && rng.below(4) == 0;
         let role = if spares_primary { "replica" } else { "primary" };
-        let victim = site.draw_host(rng, |host| site.role(host) == role);
+        let victim = draw_host(&shop, rng, |host| shop.leads(host) != spares_primary);
         println!("fault {round}: {kind} of host {victim}, a {role}");
-        suffer(&mut site, kind, victim, || require_steps(examples));
-        site.shop.await_agreement();
+        match kind {
+            "handover" => shop.tool(&format!("handover --login shop #.{victim}:6380")).require(0, ""),
+            "blip" => shop.suffer(&Fault::Cut(between(0, shop.hosts())), || std::thread::park_timeout(BLIP)),
+            _ => suffer(&mut shop, kind, victim, || require_steps(examples)),
+        }
+        shop.await_agreement();
         require_steps(examples);
         for finding in take_findings(examples) {
             println!("  {finding}");
             findings += 1;
         }
     }
-    report(&site, examples);
+    for example in examples {
+        println!("{}", example.summary());
+    }
+    // The proxy's counters tell its own errors from the timeouts of a library.
+    for counter in PROXY_COUNTERS {
+        println!("{counter}: {}", shop.log_in(proxy.address()).info(counter));
+    }
     assert_eq!(findings, 0, "the programs have noticed a fault");
 }
 
@@ -175,7 +158,7 @@ fn as_cluster_clients_the_examples_outlast_a_failover_of_a_store() {
 
 fn up(strategy: &str, directives: &str) -> Local {
     let options = std::env::var("QUORATE_UP").unwrap_or_default();
-    Local::up(&Vec::from_iter(format!("{strategy} {options} {directives}").split_whitespace()).join(" "))
+    Local::up(&format!("{strategy} {options} {directives}"))
 }
 
 fn addresses(first_port: u16, count: usize) -> Vec<String> {
