@@ -20,7 +20,6 @@ mod greetings;
 mod guides;
 mod health;
 mod heavy_work;
-mod limits;
 mod messages;
 mod old_disks;
 mod one_server;
