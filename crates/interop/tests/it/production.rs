@@ -1,46 +1,34 @@
 //! Tests `quorate init` and the deployment that it writes, with loopback addresses as hosts. `page.rs` follows docs/production.md.
 
-mod addresses;
-mod applications;
 mod architectures;
 mod budget;
-mod careless;
 mod certificates;
 pub(crate) mod clones;
 mod compose;
 mod connections;
 mod copies;
 mod directory;
+mod disks;
 mod doctor;
 mod exactly_once;
 mod examples;
-mod first_data;
-mod full_disks;
-mod greetings;
 mod guides;
 mod health;
 mod heavy_work;
-mod messages;
+mod libraries;
 mod old_disks;
 mod one_server;
-mod other_clients;
+mod operator;
 mod page;
-mod paging;
 mod proxy;
+mod reachability;
 mod reads;
 mod restarts;
 mod shards;
 mod shared_hosts;
-mod slow_disks;
-mod standby;
 mod subscriptions;
 mod targets;
-mod verdicts;
 mod way_back;
-mod withdrawal;
-mod zones;
-
-use std::os::unix::fs::PermissionsExt as _;
 
 use quorate_interop::{Hosts, Server, await_data};
 
@@ -126,38 +114,4 @@ fn a_backup_is_restored_further_hosts_become_a_shard_and_certificates_are_renewe
     assert_eq!(shop.ask(5, 6379, "config set tls-cert-file node.crt"), "OK");
     assert!(shop.ask(5, 6380, "info server").contains("tls_server_cert_expires_in_seconds:70"));
     shop.await_health("6 nodes");
-}
-
-#[test]
-fn init_keeps_secrets_private_overwrites_nothing_and_leaves_nothing_after_a_failure() {
-    let shop = Hosts::empty();
-    shop.init("--hosts db1 db2 db3");
-    for name in [
-        "password",
-        "application/password",
-        "application/proxy-password",
-        "ca.key",
-        "init.json",
-        "db1/quorate.conf",
-        "db2/node.key",
-    ] {
-        assert_eq!(shop.path("shop").join(name).metadata().unwrap().permissions().mode() & 0o077, 0, "{name}");
-    }
-    assert_eq!(shop.run("ls", "-A shop/application").out, "addresses\nca.crt\npassword\nproxy-password\n");
-    let read = || shop.read("shop/db1/quorate.conf");
-    let before = read();
-    assert!(before.lines().count() <= 10, "{before}");
-    for (line, error) in [
-        ("shop --hosts a b c", "exists already"),
-        ("shop --add db4 DB1", "has the host db1 already"),
-        ("other --hosts a b", "at least 3 hosts"),
-        ("other --hosts a b ../c", "expected a host name"),
-        ("other --hosts db1 db2 db3 --certificates shop", "can't read shop/db1.crt"),
-        ("other --hosts a b c --sentinel-name a\nb", "without spaces"),
-        ("other --renew", "begin with --hosts"),
-    ] {
-        shop.tool(&format!("init {line}")).require_refusal(error);
-    }
-    assert_eq!(read(), before);
-    assert_eq!((std::fs::read_dir(shop.place.path()).unwrap().count(), shop.path("shop/db4").exists()), (1, false));
 }

@@ -5,8 +5,10 @@
 use std::ffi::OsString;
 use std::process::Command;
 
-use quorate_interop::{Hosts, Ran, Server, await_data, await_that, binary, is_redis_installed, repository};
+use quorate_interop::{Ran, Server, await_data, await_that, binary, repository};
 use quorate_stdx::Rng;
+
+use super::operator::{run, written_for_cli};
 
 fn builds() -> [OsString; 2] {
     [binary(), std::env::var_os("QUORATE_OTHER_BINARY").unwrap_or_else(binary)]
@@ -33,11 +35,7 @@ fn writes() -> String {
 
 #[test]
 fn a_mixed_store_fails_over_in_both_directions_with_equal_data() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = Hosts::empty();
-    shop.init("--hosts #.1 #.2 #.3 --set enable-debug-command=yes");
+    let Some(mut shop) = written_for_cli("--set enable-debug-command=yes") else { return };
     std::fs::write(shop.path("writes"), writes()).unwrap();
     let [first, second] = builds();
     let mut results = Vec::new();
@@ -56,9 +54,8 @@ fn a_mixed_store_fails_over_in_both_directions_with_equal_data() {
             assert_eq!(shop.ask(1, 6380, "debug digest"), *digest, "the log of the other build");
         }
         assert_eq!(shop.ask(1, 6379, "flushall"), "OK");
-        let mut client = Command::new("sh");
-        client.args(["-c", "redis-cli --tls --cacert shop/ca.crt -h $0.1 < writes", &shop.network]);
-        let replies = Ran::of(client.current_dir(shop.path("")).env("REDISCLI_AUTH", shop.password())).must();
+        let client = "REDISCLI_AUTH=$(cat shop/password) redis-cli --tls --cacert shop/ca.crt -h #.1 < writes";
+        let replies = run(&shop, client).must();
         assert_eq!(shop.ask(1, 6379, "dbsize"), "11", "{replies}");
         let digest = shop.ask(1, 6380, "debug digest");
         assert_eq!(digest.len(), 40, "{digest}");

@@ -1,12 +1,13 @@
 //! Certificates that expire, change or don't fit: in `quorate init`, servers, Sentinels and backups.
 
-use std::fs::{self, File};
-use std::process::Command;
+use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_interop::certificates::Authority;
-use quorate_interop::{Hosts, Make, Process, Ran, await_that, binary, free_port, is_redis_installed};
+use quorate_interop::{Hosts, Make, Process, await_that, free_port, quorate, tool};
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
+
+use super::operator::{await_text, written, written_for_cli};
 
 fn copy_identity(shop: &Hosts, from: &str, to: &str) {
     for end in ["crt", "key"] {
@@ -31,8 +32,7 @@ fn end_certificate(shop: &Hosts, host: usize, directory: &str, end: SystemTime) 
 
 #[test]
 fn init_refuses_certificates_that_nodes_would_refuse_and_warns_of_missing_names() {
-    let shop = Hosts::empty();
-    shop.init("--hosts #.1 #.2 #.3");
+    let shop = written("");
     let init = |line: &str| shop.tool(&format!("init {line}"));
     init("other --hosts #.1 #.2 #.4").must();
     copy_identity(&shop, "shop/#.2/node", "shop/#.2");
@@ -44,11 +44,7 @@ fn init_refuses_certificates_that_nodes_would_refuse_and_warns_of_missing_names(
         init(line).require_refusal(error);
     }
     copy_identity(&shop, "shop/#.2/node", "shop/#.1");
-    let warned = init(line);
-    assert!(
-        warned.is_ok() && warned.said().contains(&format!("not for {}.1, redis.example", shop.network)),
-        "{warned}"
-    );
+    init(line).require(0, &shop.expand("not for #.1, redis.example"));
 
     copy_identity(&shop, "other/#.4/node", "other/#.4");
     init("shop --add #.4 --certificates other").require_refusal("no CA in shop/ca.crt");
@@ -58,19 +54,13 @@ fn init_refuses_certificates_that_nodes_would_refuse_and_warns_of_missing_names(
 
 #[test]
 fn hosts_replace_expired_certificates_by_themselves_and_refuse_those_of_others() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = Hosts::empty();
-    shop.init("--hosts #.1 #.2 #.3");
+    let Some(mut shop) = written_for_cli("") else { return };
     let advice = shop.init("--renew");
     let renewed = advice.split(' ').nth(1).unwrap().trim_end_matches('.');
     for host in 1..=3 {
         expire(&shop, host);
         shop.start(host);
-        await_that("the server runs", || {
-            shop.ask(host, 6380, "--insecure info server").contains("expires_in_seconds:0")
-        });
+        await_text(&shop, host, 6380, "--insecure info server", "expires_in_seconds:0");
         copy_identity(&shop, &format!("{renewed}/#.{host}/node"), &format!("host{host}/node"));
     }
     shop.await_health("3 nodes");
@@ -105,16 +95,10 @@ fn a_sentinel_and_a_backup_follow_their_files() {
     let (server, port) = old.start(Make::Ours, &[]).unwrap();
     let sentinel_port = free_port();
     fs::write(old.file("sentinel.conf"), format!("port 0\n{}", old.lines("server", Some(sentinel_port)))).unwrap();
-    let command = |line: String| {
-        let mut command = Command::new(binary());
-        command.args(line.split(' ')).current_dir(old.file("")).env_remove("QUORATE_AUTH").env_remove("REDISCLI_AUTH");
-        command
-    };
-    let log = |name: &str| File::create(old.file(name)).unwrap();
-    let _sentinel = Process::start(command("sentinel sentinel.conf".to_owned()).stdout(log("sentinel.log")));
-    let backup =
-        format!("backup run 127.0.0.1:{port} {} --dir spool --upload-every 1s {}", old.path("backups"), old.flags());
-    let _backup = Process::start(command(backup).stderr(log("backup.log")));
+    let start = |line: &str, log: &str| Process::logged(quorate(line).current_dir(old.file("")), old.file(log));
+    let _sentinel = start("sentinel sentinel.conf", "sentinel.log");
+    let options = format!("--dir spool --upload-every 1s {}", old.flags());
+    let _backup = start(&format!("backup run 127.0.0.1:{port} {} {options}", old.path("backups")), "backup.log");
     await_that("both run", || {
         server.ask("INFO replication").contains("kind=backup") && old.connect(sentinel_port).is_ok()
     });
@@ -129,8 +113,6 @@ fn a_sentinel_and_a_backup_follow_their_files() {
     server.ask("CLIENT KILL TYPE normal");
     fs::write(old.file("client.key"), "").unwrap();
     await_that("the backup connects again, and reports the broken file", || {
-        Ran::of(&mut command(format!("status {} 127.0.0.1:{port}", new.flags())))
-            .out
-            .contains("contains no private key")
+        tool(&format!("status {} 127.0.0.1:{port}", new.flags())).out.contains("contains no private key")
     });
 }

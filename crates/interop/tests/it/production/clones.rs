@@ -52,7 +52,7 @@ pub(crate) fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_o
     await_refusal(&mut shop, 11);
     let refusal = await_refusal(&mut shop, 12);
     shop.start(13);
-    await_that("the copy of the stopped host waits", || shop[13].log().contains("has just been copied"));
+    shop[13].await_log("has just been copied");
     shop.start(3);
     await_refusal(&mut shop, 13);
     assert!((11..=13).all(|host| !shop[host].log().contains("Server initialized")));
@@ -122,13 +122,15 @@ pub(crate) fn a_sentinel_with_a_copied_file_is_refused_until_it_follows_its_advi
     replica.await_link();
     let lines = format!("sentinel monitor m 127.0.0.1 {} 2", primary.port());
     let [first, second] = [(); 2].map(|()| Server::sentinel(Make::Ours, &lines));
-    let saved = |sentinel: &Server| std::fs::read_to_string(sentinel.file()).unwrap();
-    await_that("they know each other", || [&first, &second].iter().all(|it| saved(it).contains("known-sentinel")));
+    await_that("they know each other", || {
+        [&first, &second].iter().all(|it| it.read("conf").contains("known-sentinel"))
+    });
 
     let place = tempfile::tempdir().unwrap();
     let file = place.path().join("sentinel.conf");
     let log = place.path().join("log");
-    std::fs::write(&file, format!("{}port {}\nlogfile {}\n", saved(&second), free_port(), log.display())).unwrap();
+    let own_lines = format!("port {}\nlogfile {}\n", free_port(), log.display());
+    std::fs::write(&file, second.read("conf") + &own_lines).unwrap();
     let start = || Process::start(Command::new(binary()).arg("sentinel").arg(&file));
     assert_eq!(start().await_end(), Some(1));
     let status = || quorate_interop::tool(&format!("status {}", first.address()));

@@ -1,10 +1,8 @@
 //! A client whose connection is open has missed nothing: no message, no change of a watched key, and no part of a pipeline.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
-
 use quorate_client::Client;
-use quorate_interop::{Hosts, Server, TIMEOUT, Talk, await_that, localhost};
+use quorate_interop::harness::fault::Fault;
+use quorate_interop::{Hosts, Server, TIMEOUT, Talk, Traffic, await_that, localhost};
 use quorate_stdx::Rng;
 
 /// Causes a message of each kind, and returns them as a subscriber hears them.
@@ -206,32 +204,28 @@ fn compare_pipelines(client: &mut Client, seed: u64, goes_on: impl Fn(usize) -> 
 fn a_pipeline_with_transactions_gets_the_replies_of_one_server_through_faults() {
     let mut shop = Hosts::unencrypted();
     let proxy = shop.proxy("--wait-limit 20s");
-    let mut client = proxy.log_in(&shop.password());
-    let is_over = AtomicBool::new(false);
-    let deadline = Instant::now() + 2 * TIMEOUT;
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            compare_pipelines(&mut client, 1, |_| !is_over.load(Ordering::Relaxed) && Instant::now() < deadline)
-        });
+    let password = shop.password();
+    let compare = |_, traffic: &Traffic| {
+        let mut client = proxy.log_in(&password);
+        compare_pipelines(&mut client, 1, |_| traffic.goes_on());
+        client
+    };
+    let mut clients = Traffic::during(1, compare, |_| {
         for _ in 0..2 {
             shop.tool("handover shop").must();
             let [primary, ..] = shop.roles();
-            shop.kill(primary);
-            assert_eq!(proxy.log_in(&shop.password()).ask("DEL nothing"), "0");
-            shop.start(primary);
+            shop.suffer(&Fault::Kill(primary), || assert_eq!(proxy.log_in(&password).ask("DEL nothing"), "0"));
             shop.roles();
         }
-        is_over.store(true, Ordering::Relaxed);
     });
 
     let [primary, replica, _] = shop.roles();
     let waits = || shop.client_at(primary, 6380).figure("sync_repl_waits");
-    for mut client in [client, shop.client_at(replica, 6379)] {
+    for mut client in [clients.remove(0), shop.client_at(replica, 6379)] {
         client.ask("HELLO 3; CLIENT TRACKING ON OPTIN");
         let before = waits();
-        client.ask(
-            &["SELECT 1; MULTI; INCR a; EXEC; PING; SELECT 2; CLIENT CACHING YES; GET cached; GET b"; 100].join("; "),
-        );
+        let requests = "SELECT 1; MULTI; INCR a; EXEC; PING; SELECT 2; CLIENT CACHING YES; GET cached; GET b";
+        client.ask(&[requests; 100].join("; "));
         assert!(waits() - before < 20, "{} commits", waits() - before);
         shop.client_at(primary, 6379).ask("SELECT 2; INCR b; INCR cached");
         assert_eq!(client.hear(), ">[invalidate [cached]]");

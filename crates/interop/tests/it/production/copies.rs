@@ -1,12 +1,14 @@
-//! Tests what a store and a cache do with too few copies.
+//! Tests what a store and a cache do with too few copies, and that a store moves its copies apart by itself.
+//! `crates/world` plays larger stores.
 
-use quorate_interop::{Hosts, await_that};
+use std::time::Instant;
 
-#[track_caller]
-fn await_status(shop: &Hosts, host: usize, text: &str) {
-    let line = format!("status --tls --cacert shop/ca.crt #.{host}:6380");
-    await_that(&format!("the status says '{text}'"), || shop.tool(&line).out.contains(text));
-}
+use quorate_interop::harness::fault::Fault;
+use quorate_interop::{Hosts, Talk as _, await_that, is_measurement};
+
+use super::operator::{await_said, parts_of, written_for_cli};
+
+const STATUS: &str = "status --tls --cacert shop/ca.crt";
 
 /// One replica is away, and the other does a long full sync. Also returns the primary.
 fn store_with_one_copy() -> Option<(Hosts, usize)> {
@@ -31,16 +33,16 @@ fn a_store_acknowledges_with_one_copy_only_after_the_operator_has_allowed_it() {
         assert_ne!(reply, "OK");
         reply.starts_with("NOREPLICAS") && reply.contains("SYNCSET ALONE")
     });
-    await_status(&shop, primary, "SYNCSET ALONE");
+    await_said(&shop, &format!("{STATUS} #.{primary}:6380"), "SYNCSET ALONE");
     await_that("the primary agrees", || shop.ask(primary, 6380, "syncset alone") == "OK");
     shop.await_write(primary, "set order paid");
-    await_status(&shop, primary, "it is alone in its sync set");
+    await_said(&shop, &format!("{STATUS} #.{primary}:6380"), "it is alone in its sync set");
 }
 
 #[test]
 fn heartbeats_stop_no_reads_while_a_store_has_one_copy() {
     let Some((shop, primary)) = store_with_one_copy() else { return };
-    await_status(&shop, primary, "SYNCSET ALONE");
+    await_said(&shop, &format!("{STATUS} #.{primary}:6380"), "SYNCSET ALONE");
     assert_eq!(shop.ask(primary, 6380, "config set repl-ping-replica-period 1"), "OK");
     let offset = || shop.ask(primary, 6380, "role").lines().nth(1).unwrap().to_owned();
     let before = offset();
@@ -76,4 +78,80 @@ fn a_cache_returns_without_its_last_primary() {
     shop.start(primary);
     shop.await_health("sync set of 3");
     assert_eq!(shop.ask(primary, 6379, "get page"), "new");
+}
+
+#[test]
+fn a_host_in_a_third_zone_takes_the_place_of_one_in_the_crowded_zone() {
+    let Some(mut shop) = written_for_cli("") else { return };
+    let start_in = |shop: &mut Hosts, host: usize, zone: &str| {
+        shop.configure(&format!("shop/#.{host}"), &format!("availability-zone {zone}"));
+        shop.start(host);
+    };
+    for (host, zone) in [(1, "a"), (2, "a"), (3, "b")] {
+        start_in(&mut shop, host, zone);
+    }
+    let status = |shop: &Hosts| shop.tool(&format!("{STATUS} #.3:6380"));
+    await_that("status names the zone", || status(&shop).out.contains("the loss of zone a would"));
+    assert_eq!(shop.ask(3, 6379, "set order paid"), "OK");
+
+    shop.init("--add #.4");
+    start_in(&mut shop, 4, "c");
+    let is_healthy = |shop: &Hosts| {
+        let status = status(shop);
+        status.is_ok() && status.out.contains("4 nodes")
+    };
+    await_that("the store is healthy", || is_healthy(&shop));
+    let is_spare = |shop: &Hosts, host: usize| !shop.ask(host, 6380, "info keyspace").contains("db0");
+    let spare = [1, 2].into_iter().find(|host| is_spare(&shop, *host)).expect("one host of the zone a is a spare");
+    await_that("its files have no keys either", || {
+        let mut contents = parts_of(&shop, spare, "").into_iter().flat_map(std::fs::read);
+        !contents.any(|bytes| String::from_utf8_lossy(&bytes).contains("paid"))
+    });
+    shop.start(spare);
+    await_that("the spare has returned", || is_healthy(&shop));
+    assert!(is_spare(&shop, spare), "it has loaded the keys of its former shard");
+
+    shop.kill(1);
+    shop.kill(2);
+    await_that("the other zones take a write", || shop.ask(4, 6379, "set parcel sent") == "OK");
+    assert_eq!(shop.ask(4, 6379, "get order"), "paid");
+}
+
+/// Twelve servers need the machine for themselves.
+#[test]
+fn four_shards_survive_the_crash_and_the_silence_of_each_zone_twice() {
+    if !is_measurement() {
+        return;
+    }
+    let mut shop = Hosts::empty();
+    let hosts = Vec::from_iter((1..=12).map(|host| format!("#.{host}=zone{}", host % 3)));
+    shop.init(&format!("--no-tls --hosts {}", hosts.join(" ")));
+    shop.start_all(1..=12);
+    shop.await_agreement();
+    let proxy = shop.proxy("");
+    let mut client = proxy.log_in(&shop.password());
+    // So many keys are on all shards.
+    let increments = Vec::from_iter((0..40).map(|key| format!("INCR key{key}"))).join("; ");
+    let mut count = 0;
+    let mut write_on_each_shard = || {
+        count += 1;
+        assert_eq!(client.ask(&increments), vec![count.to_string(); 40].join("; "));
+    };
+    write_on_each_shard();
+    for fault in [Fault::Kill, Fault::Pause] {
+        for zone in [0, 0, 1, 1, 2, 2] {
+            let faults = Vec::from_iter((1..=12).filter(|host| host % 3 == zone).map(fault));
+            for fault in &faults {
+                shop.cause(fault);
+            }
+            let failed_at = Instant::now();
+            write_on_each_shard();
+            println!("{faults:?} in zone {zone}: writes have paused for {:.2?}", failed_at.elapsed());
+            for fault in &faults {
+                shop.heal(fault);
+            }
+            shop.await_agreement();
+            write_on_each_shard();
+        }
+    }
 }

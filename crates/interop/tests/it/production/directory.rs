@@ -1,10 +1,12 @@
-//! Tests that the steps of `quorate init` can be pasted, and that its directory stays current.
+//! Tests the directory of `quorate init`: its steps can be pasted, it stays current, and it takes the files that a user brings.
 
-use std::process::{Command, Stdio};
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Stdio;
 
-use quorate_interop::{Hosts, Process, Ran, await_that, binary, free_port, http, is_healthy, is_redis_installed};
+use quorate_interop::{Hosts, Make, Process, Server, await_that, free_port, http, is_healthy};
 
-use super::guides::{await_output, shell};
+use super::operator::{await_output, run, shell, written, written_for_cli};
 
 fn start_copy(shop: &mut Hosts, host: usize) {
     shop.run("cp", &format!("-a shop/#.{host} host{host}")).must();
@@ -12,27 +14,46 @@ fn start_copy(shop: &mut Hosts, host: usize) {
 }
 
 #[test]
+fn init_keeps_secrets_private_overwrites_nothing_and_leaves_nothing_after_a_failure() {
+    let shop = Hosts::empty();
+    shop.init("--hosts db1 db2 db3");
+    let passwords = ["password", "application/password", "application/proxy-password"];
+    for name in passwords.into_iter().chain(["ca.key", "init.json", "db1/quorate.conf", "db2/node.key"]) {
+        assert_eq!(shop.path("shop").join(name).metadata().unwrap().permissions().mode() & 0o077, 0, "{name}");
+    }
+    assert_eq!(shop.run("ls", "-A shop/application").out, "addresses\nca.crt\npassword\nproxy-password\n");
+    let read = || shop.read("shop/db1/quorate.conf");
+    let before = read();
+    assert!(before.lines().count() <= 10, "{before}");
+    for (line, error) in [
+        ("shop --hosts a b c", "exists already"),
+        ("shop --add db4 DB1", "has the host db1 already"),
+        ("other --hosts a b", "at least 3 hosts"),
+        ("other --hosts a b ../c", "expected a host name"),
+        ("other --hosts db1 db2 db3 --certificates shop", "can't read shop/db1.crt"),
+        ("other --hosts a b c --sentinel-name a\nb", "without spaces"),
+        ("other --renew", "begin with --hosts"),
+    ] {
+        shop.tool(&format!("init {line}")).require_refusal(error);
+    }
+    assert_eq!(read(), before);
+    assert_eq!((fs::read_dir(shop.place.path()).unwrap().count(), shop.path("shop/db4").exists()), (1, false));
+}
+
+#[test]
 fn the_printed_steps_work_with_a_space_and_a_quote_in_the_path() {
     let shop = Hosts::empty();
-    std::os::unix::fs::symlink(binary(), shop.path("quorate")).unwrap();
-    let shell = |line: &str| {
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &format!("exec ./{}", line.trim())]).current_dir(shop.place.path());
-        shell
-    };
     let step = |text: &str, start: &str| text.lines().find(|line| line.starts_with(start)).unwrap().to_owned();
-    let init = shop.expand("quorate init \"Al's shop\" --hosts #.1 #.2 #.3");
-    let steps = Ran::of(&mut shell(&init)).must();
+    let steps = run(&shop, "quorate init \"Al's shop\" --hosts #.1 #.2 #.3").must();
     let starts = steps.lines().filter(|line| line.starts_with("  quorate server "));
-    let _servers = Vec::from_iter(starts.map(|line| Process::start(shell(line).stdout(Stdio::null()))));
-    await_that("the deployment is healthy", || {
-        is_healthy(&Ran::of(&mut shell(&step(&steps, "  quorate status "))), "3 nodes")
-    });
+    let start = |line| Process::start(shell(&shop, &format!("exec {line}")).stdout(Stdio::null()));
+    let _servers = Vec::from_iter(starts.map(start));
+    await_that("the deployment is healthy", || is_healthy(&run(&shop, &step(&steps, "  quorate status ")), "3 nodes"));
 
     let config = shop.read("Al's shop/#.1/quorate.conf");
-    let steps = Ran::of(&mut shell("quorate password \"Al's shop\"")).must();
+    let steps = run(&shop, "quorate password \"Al's shop\"").must();
     assert!(steps.contains("restart each running backup and link"), "{steps}");
-    Ran::of(&mut shell(&step(&steps, "  quorate password "))).must();
+    run(&shop, &step(&steps, "  quorate password ")).must();
     assert_eq!(shop.read("Al's shop/#.1/quorate.conf"), config, "the file of a running server is its own");
 }
 
@@ -48,8 +69,7 @@ fn a_former_standby_that_gets_a_standby_begins_as_the_source() {
 
 #[test]
 fn the_directories_follow_the_password_the_certificates_and_the_hosts() {
-    let mut shop = Hosts::empty();
-    shop.init("--hosts #.1 #.2 #.3");
+    let mut shop = written("");
     shop.tool("init west --hosts #.11 #.12 #.13 --standby-of shop").must();
     for host in 1..=3 {
         start_copy(&mut shop, host);
@@ -80,7 +100,7 @@ fn the_directories_follow_the_password_the_certificates_and_the_hosts() {
     assert_eq!(lists(&shop, 5), [false; 5]);
 
     shop.tool("init shop --remove #.4").require_refusal("still runs");
-    Ran::of(&mut shell(&shop, "cd shop/#.4 && quorate cluster leave . --timeout 1m")).must();
+    run(&shop, "cd shop/#.4 && quorate cluster leave . --timeout 1m").must();
     assert_eq!(lists(&shop, 4), [false; 5]);
     await_output(&shop, "quorate password shop && quorate password shop --end-old", "");
     await_output(&shop, "quorate cluster leave shop/#.4 --cancel", "stays");
@@ -90,8 +110,7 @@ fn the_directories_follow_the_password_the_certificates_and_the_hosts() {
 
 #[test]
 fn a_command_that_gets_the_wrong_kind_of_directory_names_the_right_one() {
-    let shop = Hosts::empty();
-    shop.init("--hosts #.1 #.2 #.3");
+    let shop = written("");
     shop.tool("set-aside list shop").require_refusal("on each host");
     shop.tool("password shop/#.1").require_refusal("the whole deployment");
 }
@@ -162,11 +181,7 @@ fn the_advice_of_the_dashboard_works_in_another_directory() {
 
 #[test]
 fn no_version_of_the_config_file_ends_or_revives_a_password() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = Hosts::empty();
-    shop.init("--hosts #.1 #.2 #.3");
+    let Some(mut shop) = written_for_cli("") else { return };
     let original = shop.read("shop/#.1/quorate.conf");
     let old = shop.password();
     for host in 1..=3 {
@@ -174,7 +189,7 @@ fn no_version_of_the_config_file_ends_or_revives_a_password() {
     }
     let accepts_old_with = |shop: &mut Hosts, config: &str| {
         shop[1].shut_down();
-        std::fs::write(shop.path("host1/quorate.conf"), config).unwrap();
+        fs::write(shop.path("host1/quorate.conf"), config).unwrap();
         shop.start(1);
         shop.roles();
         shop.ask(1, 6380, &format!("auth {old}")) == "OK"
@@ -187,4 +202,62 @@ fn no_version_of_the_config_file_ends_or_revives_a_password() {
     shop.tool("password shop --end-old").must();
     assert_eq!(shop.ask(1, 6379, "config rewrite"), "OK");
     assert!(!accepts_old_with(&mut shop, &original));
+}
+
+#[test]
+fn a_snapshot_of_redis_becomes_a_store_whose_password_file_may_end_in_blanks() {
+    let Some(redis) = Server::of(Make::Redis, &[]) else { return };
+    redis.order("SET order paid; SELECT 3; SET session 1 EX 1000; SAVE");
+    let shop = Hosts::empty();
+    let snapshot = fs::read(redis.directory().join("dump.rdb")).unwrap();
+    fs::write(shop.path("dump.rdb"), &snapshot[..snapshot.len() - 12]).unwrap();
+    shop.tool("init shop --hosts a b c --from dump.rdb").require_refusal("no snapshot that Quorate can load");
+    fs::write(shop.path("dump.rdb"), snapshot).unwrap();
+    shop.tool("init shop --hosts a b c --from dump.rdb --set appendonly=no").require_refusal("appendonly yes");
+    let shop = shop.found(3, "--from dump.rdb");
+    shop.await_health("sync set of 3");
+    assert_eq!([shop.ask(2, 6379, "get order"), shop.ask(3, 6379, "-n 3 persist session")], ["paid", "1"]);
+
+    let password = shop.password();
+    fs::write(shop.path("shop/password"), format!("{password} \t\r\n \n")).unwrap();
+    await_output(&shop, "quorate cli shop get order", "paid");
+    shop.tool("init shop --set dashboard=7379").require_refusal("run quorate dashboard");
+    shop.tool("init shop --set memory-limit=4").require_refusal("add a unit");
+    assert!(shop.init("--set hz=20").contains("send CONFIG SET again"));
+    shop.init("--add #.4");
+    assert!(shop.read("shop/#.4/quorate.conf").contains(&format!("\"{password}\"")));
+
+    let plan = shop.read("shop/init.json");
+    for (wrong, cause) in [("\"yes\"", "the field \"tls\" in shop/init.json is invalid"), ("true,,", "at line")] {
+        fs::write(shop.path("shop/init.json"), plan.replace("true", wrong)).unwrap();
+        shop.tool("status shop").require_refusal(cause);
+        shop.tool("init shop --add #.5").require_refusal(cause);
+    }
+}
+
+#[test]
+fn a_copy_with_a_hole_is_refused_and_its_advice_keeps_the_earlier_writes() {
+    let lines = "appendonly yes\nappendfsync always\nsync-replication yes";
+    let mut original = Server::configured(Make::Ours, lines);
+    await_that("it leads", || original.ask("SYNCSET FORCE") == "OK");
+    await_that("it takes writes", || original.ask("SET order paid") == "OK");
+    for _ in 0..3 {
+        original.order(&format!("SET page {}", "v".repeat(2000)));
+    }
+    original.kill();
+    let mut files = fs::read_dir(original.directory().join("appendonlydir")).unwrap().map(|it| it.unwrap().path());
+    let log = files.find(|path| path.to_string_lossy().ends_with(".incr.aof")).unwrap();
+    let mut bytes = fs::read(&log).unwrap();
+    let start = bytes.windows(9).position(|word| word == b"vvvvvvvvv").unwrap();
+    bytes[start..start + 1000].fill(0);
+    fs::write(log, bytes).unwrap();
+
+    let mut shop = Hosts::empty();
+    let options = format!("--hosts #.1 #.2 #.3 --from {}", original.directory().display());
+    let refusal = shop.tool(&format!("init shop {options}"));
+    refusal.require_refusal("is damaged from byte");
+    await_output(&shop, refusal.said().lines().last().unwrap(), "");
+    shop.init(&options);
+    shop.start_all(1..=3);
+    await_output(&shop, "quorate cli shop mget order page", "paid\n\n");
 }

@@ -5,17 +5,17 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_client::Client;
 use quorate_interop::cluster::lone;
 use quorate_interop::delay::distant;
 use quorate_interop::faults::{Load, SlowDisk};
-use quorate_interop::{Hosts, Server, TIMEOUT, Talk, Traffic, await_that, binary, free_port, localhost, tool, try_ask};
-use serde_json::Value;
+use quorate_interop::{Hosts, Server, Talk, Traffic, await_that, binary, free_port, localhost, tool, try_ask};
+
+use super::operator::written;
 
 /// The first cause, as `KIND at HOST: TEXT`.
 fn first_cause(target: &impl Display) -> String {
     let ran = tool(&format!("doctor {target} --json --duration 1s"));
-    let report: Value = serde_json::from_str(&ran.out).unwrap_or_default();
+    let report = ran.json();
     let [kind, node, text] = ["kind", "node", "text"].map(|field| report["causes"][0][field].as_str().unwrap_or("?"));
     println!("{}", ran.said());
     if ran.is_ok() { "none".to_owned() } else { format!("{kind} at {node}: {text}") }
@@ -41,8 +41,7 @@ fn await_cause(target: impl Display, entrance: SocketAddr, requests: &str, parts
 
 #[test]
 fn a_healthy_store_has_no_cause_and_a_slow_disk_a_throttled_cpu_and_a_script_are_named_with_their_host() {
-    let mut shop = Hosts::empty();
-    shop.init("--hosts #.1 #.2 #.3 --no-tls");
+    let mut shop = written("--no-tls");
     let disk = SlowDisk::default();
     shop.start(1);
     shop.start(2);
@@ -67,8 +66,8 @@ fn a_healthy_store_has_no_cause_and_a_slow_disk_a_throttled_cpu_and_a_script_are
     }
 
     await_that("the store is healthy again", || shop.tool("status shop").is_ok());
-    let mut client = Client::connect(entrance, TIMEOUT).unwrap();
-    client.order(&format!("AUTH {}; CLIENT SETNAME reports; CONFIG SET busy-reply-threshold 100", shop.password()));
+    let mut client = shop.log_in(entrance);
+    client.order("CLIENT SETNAME reports; CONFIG SET busy-reply-threshold 100");
     client.push(&["EVAL", "redis.call('SET', KEYS[1], 1) while true do end", "1", "a"]);
     client.flush().unwrap();
     await_that("the endless script is the first cause", || {

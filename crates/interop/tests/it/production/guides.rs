@@ -1,57 +1,9 @@
 //! Runs the commands of the guide's pages on operation in a shell, without any variable. The names of hosts, the bucket and the time
 //! are replaced. `page.rs` runs those that need systemd or further hosts, and those of passwords.md.
 
-use std::process::{Command, Stdio};
+use quorate_interop::{Hosts, Make, Process, Server, await_that, is_redis_installed, quorate};
 
-use quorate_interop::{Hosts, Make, Process, Ran, Server, await_that, binary, is_redis_installed, repository};
-
-/// The indented lines of `PAGE` or `PAGE#Heading` outside of its samples of output, without their comments.
-pub(super) fn commands(place: &str) -> Vec<String> {
-    let read = |page: &str| std::fs::read_to_string(repository(&format!("docs/{page}.md"))).unwrap();
-    let text = match place.split_once('#') {
-        Some((page, heading)) => read(page).split("\n## ").find(|text| text.starts_with(heading)).unwrap().to_owned(),
-        None => read(place),
-    };
-    let mut commands = Vec::new();
-    // The text of a numbered list is indented by up to four spaces.
-    let mut indent = "    ";
-    for line in text.split("```").step_by(2).flat_map(str::lines) {
-        if line.starts_with("1. ") {
-            indent = "        ";
-        } else if line.starts_with(|c: char| c.is_alphabetic() || c == '#') {
-            indent = "    ";
-        } else if let Some(command) = line.strip_prefix(indent).filter(|rest| !rest.trim().is_empty()) {
-            commands.push(command.split(" # ").next().unwrap().trim().to_owned());
-        }
-    }
-    assert!(!commands.is_empty(), "{place} has no commands");
-    commands
-}
-
-/// `#` stands for the network.
-pub(super) fn shell(shop: &Hosts, line: &str) -> Command {
-    let _ = std::os::unix::fs::symlink(binary(), shop.path("quorate"));
-    let mut shell = Command::new("sh");
-    shell.args(["-c", &format!("PATH=$PWD:$PATH; {}", shop.expand(line))]).current_dir(shop.place.path());
-    shell.env_remove("REDISCLI_AUTH").env_remove("QUORATE_AUTH").stdin(Stdio::null());
-    shell
-}
-
-#[track_caller]
-fn must(shop: &Hosts, line: &str) -> String {
-    Ran::of(&mut shell(shop, line)).must()
-}
-
-#[track_caller]
-pub(super) fn await_output(shop: &Hosts, line: &str, text: &str) {
-    await_that(&format!("{line} succeeds with {text:?}"), || {
-        let ran = Ran::of(&mut shell(shop, line));
-        if !ran.is_ok() {
-            println!("{line}: {}", ran.said());
-        }
-        ran.is_ok() && ran.out.contains(text)
-    });
-}
+use super::operator::{await_output, await_said, commands, run, shell, written_for_cli};
 
 /// Writes a tail with one write, in a directory that may be new.
 pub(super) fn set_aside(shop: &Hosts, directory: &str) -> &'static str {
@@ -90,13 +42,13 @@ fn roles_are_stored_after_a_handover_without_a_cluster() {
     let shop = Hosts::empty();
     let primary = Server::configured(Make::Ours, "");
     let replica = primary.replica("");
-    await_that("the replica is linked", || replica.is_linked());
+    replica.await_link();
     for line in commands("howto/replicas#Change the primary") {
         let line = line.replace("10.0.0.1:6379", &primary.address().to_string());
         let line = line.replace("-h 10.0.0.1", &format!("-p {}", primary.port()));
         let line = line.replace("-h 10.0.0.2", &format!("-p {}", replica.port()));
         assert!(!line.contains("10.0."), "{line}");
-        let output = must(&shop, &line);
+        let output = run(&shop, &line).must();
         assert!(output == "OK\n" || output.contains("no longer a primary"), "{output}");
     }
 }
@@ -104,7 +56,7 @@ fn roles_are_stored_after_a_handover_without_a_cluster() {
 #[test]
 fn each_command_for_backups_works() {
     let Some(shop) = Hosts::store("") else { return };
-    must(&shop, "ln -s shop new-shop");
+    run(&shop, "ln -s shop new-shop").must();
     await_output(&shop, "quorate cli shop set hello world", "OK");
     let mut instant = String::new();
     for line in commands("backup") {
@@ -120,31 +72,31 @@ fn each_command_for_backups_works() {
             backup.signal("-TERM");
             backup.await_end();
         } else if line.starts_with("ACL ") {
-            assert_eq!(must(&shop, &format!("echo '{line}' | quorate cli shop")), "OK\n");
+            assert_eq!(run(&shop, &format!("echo '{line}' | quorate cli shop")).must(), "OK\n");
         } else {
             if line.contains(" restore ") {
                 await_output(&shop, "quorate cli new-shop flushall", "OK");
             }
             // Here the target is the source, and its backup has stopped. So the command asks whether it lacks a flush.
-            must(&shop, &line.replace("new-shop --before-flush", "new-shop --before-flush --yes"));
+            run(&shop, &line.replace("new-shop --before-flush", "new-shop --before-flush --yes")).must();
         }
     }
-    assert_eq!(must(&shop, "quorate cli shop get hello"), "world\n");
+    assert_eq!(run(&shop, "quorate cli shop get hello").must(), "world\n");
     await_output(&shop, "QUORATE_AUTH=PASSWORD quorate backup take shop with-least-rights --user recorder", "");
 }
 
 #[test]
 fn each_command_for_a_standby_works() {
     let mut shop = Hosts::empty();
-    // `standby.rs` has sites with TLS.
-    must(&shop, "quorate init east --hosts #.1 #.2 #.3 --no-tls");
+    // The last test has sites with TLS.
+    run(&shop, "quorate init east --hosts #.1 #.2 #.3 --no-tls").must();
     let mut links = Vec::new();
     for line in commands("standby").iter().filter(|line| !line.contains("secret")) {
         match Vec::from_iter(line.split(' '))[1..] {
             ["init", ..] => {
-                must(&shop, &line.replace("west-1 west-2 west-3", "#.4 #.5 #.6"));
+                run(&shop, &line.replace("west-1 west-2 west-3", "#.4 #.5 #.6")).must();
                 for host in 1..=6 {
-                    must(&shop, &format!("mv */#.{host} host{host}"));
+                    run(&shop, &format!("mv */#.{host} host{host}")).must();
                     shop.start(host);
                 }
                 for site in ["east", "west"] {
@@ -177,7 +129,7 @@ fn links_of_other_deployments_share_a_file_with_the_secret() {
     let shop = Hosts::empty();
     let [east, west] = [(); 2].map(|()| Server::start(&[]));
     let lines = Vec::from_iter(commands("standby").into_iter().filter(|line| line.contains("secret")));
-    must(&shop, &lines[0]);
+    run(&shop, &lines[0]).must();
     let mut links = Vec::new();
     for (line, machine) in lines[1..].iter().zip(1..) {
         let line = line.replace("east-1:6379", &east.address().to_string()).replace("east:", "#.1:");
@@ -186,4 +138,69 @@ fn links_of_other_deployments_share_a_file_with_the_secret() {
         links.push(Process::start(&mut shell(&shop, &line)));
     }
     await_output(&shop, "quorate link status #.2:7400 --secret-file secret", "ready    yes");
+}
+
+fn start_link(shop: &Hosts, site: &str, host: usize) -> Process {
+    let line = format!("link serve {site}/link --listen {}.{host}:7400", shop.network);
+    Process::start(quorate(&line).current_dir(shop.place.path()))
+}
+
+#[track_caller]
+fn await_readiness(shop: &Hosts) {
+    for site in ["shop", "west"] {
+        await_that("the link is ready", || {
+            shop.tool(&format!("link status {site}/link --json")).json()["ready"] == true
+        });
+    }
+}
+
+/// The application changes only its address.
+#[test]
+fn two_sites_lose_the_hosts_of_their_links_switch_switch_back_and_survive_a_power_failure_and_the_loss_of_one() {
+    let Some(mut shop) = written_for_cli("") else { return };
+    shop.tool("init west --hosts #.4 #.5 #.6 --standby-of shop").must();
+
+    shop.start_all(1..=6);
+    shop.await_write(1, "set first 1");
+    await_that("the second site is up", || shop.ask(4, 6379, "del none") == "0");
+    let first_links = [start_link(&shop, "shop", 1), start_link(&shop, "west", 4)];
+    await_readiness(&shop);
+    for site in ["shop", "west"] {
+        await_said(&shop, &format!("status {site}"), "sync set of 3");
+    }
+
+    drop(first_links);
+    for (site, host) in [("shop", 1), ("west", 4)] {
+        shop.kill(host);
+        std::fs::remove_dir_all(shop.path(&format!("host{host}"))).unwrap();
+        std::fs::remove_dir_all(shop.path(&format!("{site}/link/data"))).unwrap();
+    }
+    shop.await_write(2, "set unlinked 1");
+    await_that("the standby has a primary", || shop.ask(5, 6379, "del none").starts_with("READONLY"));
+    let east_link = start_link(&shop, "shop", 2);
+    let _west_link = start_link(&shop, "west", 6);
+    for (site, new, old) in [("west", 5, 2), ("shop", 2, 5)] {
+        await_readiness(&shop);
+        let switch = format!("link switch --to {site}/link");
+        await_that("the switch succeeds", || shop.tool(&switch).is_ok());
+        await_that("it is done already", || shop.tool(&switch).said().contains("already"));
+        shop.await_write(new, &format!("set {site} 1"));
+        assert_ne!(shop.ask(old, 6379, "set stray 1"), "OK");
+    }
+
+    shop.kill_together(&[2, 3]);
+    shop.start_all(2..=3);
+    shop.await_write(2, "set restarted 1");
+    shop.await_reply(5, "get restarted", "1");
+
+    drop(east_link);
+    shop.kill_together(&[2, 3]);
+    shop.tool("link promote west/link --yes").must();
+    shop.await_write(5, "set promoted 1");
+    shop.start_all(2..=3);
+    await_that("the old servers are fenced", || shop.ask(2, 6379, "del none").starts_with("READONLY"));
+    let _east_link = start_link(&shop, "shop", 3);
+    await_that("the old site rejoins", || shop.tool("link rejoin shop/link").is_ok());
+    await_readiness(&shop);
+    assert!(shop.tool("link verify shop/link").must().contains("No differences: 6 keys"));
 }

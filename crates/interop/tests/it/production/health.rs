@@ -1,9 +1,19 @@
-//! Tests that `quorate status`, `/ready`, the alerts and READY=1 report what the nodes have tried.
+//! Tests that `quorate status`, `/ready`, the alerts and READY=1 stay true while a deployment changes, and that a real Prometheus pages.
 
+use std::collections::BTreeMap;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
-use quorate_interop::{Hosts, alerts, await_that, binary, http, is_redis_installed, peers, repository};
+use quorate_interop::cluster::lone;
+use quorate_interop::prometheus::{POLL, Prometheus};
+use quorate_interop::pseudo_terminal::PseudoTerminal;
+use quorate_interop::{
+    Hosts, Process, Server, Talk, alerts, assert_in_time, await_that, binary, free_port, http, peers, quorate,
+    repository,
+};
+
+use super::operator::{await_output, run, shell, written, written_for_cli};
 
 const HOSTS: [usize; 3] = [1, 2, 3];
 const OPTIONS: &str = "--network-threads 1 --supervised systemd --enable-debug-command yes";
@@ -60,11 +70,10 @@ fn await_report(shop: &Hosts, code: i32, text: &str, firing: &[&str]) {
 
 #[test]
 fn a_missing_successor_and_a_gateway_that_is_cut_off_are_reported() {
-    if !is_redis_installed() || !peers::has_program("promtool") {
+    if !peers::has_program("promtool") {
         return;
     }
-    let mut shop = Hosts::empty();
-    shop.init("--hosts #.1 #.2 #.3 --profile cache");
+    let Some(mut shop) = written_for_cli("--profile cache") else { return };
     for systemd in HOSTS.map(|host| Systemd::start(&mut shop, host)) {
         systemd.await_ready();
     }
@@ -97,11 +106,7 @@ fn a_missing_successor_and_a_gateway_that_is_cut_off_are_reported() {
 
 #[test]
 fn hosts_start_one_after_the_other_and_a_restarted_one_is_ready_only_with_all_data() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = Hosts::empty();
-    shop.init("--hosts #.1 #.2 #.3");
+    let Some(mut shop) = written_for_cli("") else { return };
     for host in HOSTS {
         Systemd::start(&mut shop, host).await_ready();
     }
@@ -135,8 +140,7 @@ fn no_unit_gives_up_restarting() {
 
 #[test]
 fn a_host_is_ready_only_when_the_store_has_formed() {
-    let mut shop = Hosts::empty();
-    shop.init("--hosts #.1 #.2 #.3");
+    let mut shop = written("");
     let [systemd, _] = [1, 2].map(|host| Systemd::start(&mut shop, host));
     // systemd must go on to start the last host.
     systemd.await_ready();
@@ -144,4 +148,164 @@ fn a_host_is_ready_only_when_the_store_has_formed() {
     shop.start(3);
     shop.await_health("sync set of 3");
     await_that("the host is ready", || page(&shop, 1, "/ready").contains("is ready"));
+}
+
+#[test]
+fn with_one_of_three_hosts_down_no_other_may_stop() {
+    let Some(mut shop) = Hosts::store("") else { return };
+    let [_, other, lost] = shop.roles();
+    shop.kill(lost);
+    await_that("a handover says that the vote is needed", || run(&shop, "quorate handover shop").code == Some(2));
+    await_that("the dead host is one problem, with the advice of the guide", || {
+        let status = run(&shop, "quorate status shop").out;
+        status.contains("one problem") && status.contains("Start it. If it is lost for good, add a new host")
+    });
+    shop.kill(other);
+    let top = quorate(&format!("top --timeout 8000 {}", shop.path("shop").display()));
+    PseudoTerminal::start(&top, (500, 24)).await_text("quorate cluster recover --login ");
+}
+
+#[test]
+fn a_full_proxy_is_a_problem() {
+    let shop = Hosts::unencrypted();
+    let proxy = shop.proxy("--max-clients 2");
+    let clients = [(); 2].map(|()| proxy.log_in(&shop.password()));
+    await_that("status names it", || run(&shop, "quorate status shop").out.contains("Raise its --max-clients"));
+    run(&shop, "quorate status shop").require(1, "Not every proxy serves applications");
+    drop(clients);
+    await_output(&shop, "quorate status shop", "nothing is wrong");
+}
+
+#[test]
+fn a_store_is_down_until_the_host_with_its_first_data_has_started() {
+    let old = Server::start(&[]);
+    old.order("SET a 1; SAVE");
+    let mut shop = written(&format!("--from {}", old.directory().join("dump.rdb").display()));
+    shop.start_all([2, 3]);
+    await_that("status names the owner", || run(&shop, "quorate status shop").out.contains("slots take no writes"));
+    run(&shop, "quorate status shop").require(2, "Writes fail or wait");
+    shop.start(1);
+    shop.await_health("3 nodes");
+}
+
+#[test]
+fn a_proxy_listens_at_the_port_that_init_has_named() {
+    let port = free_port();
+    let shop = written(&format!("--port {}", port - (7000 - 6379)));
+    let _proxy = Process::start(&mut quorate(&format!("proxy {}", shop.path("shop/application").display())));
+    await_that("it listens", || std::net::TcpStream::connect(quorate_interop::localhost(port)).is_ok());
+}
+
+#[test]
+fn a_store_that_rejects_each_write_is_down() {
+    let Some(shop) = Hosts::store("") else { return };
+    for (setting, error, problem) in [
+        ("maxmemory 1", "OOM", "Writes that need memory fail"),
+        ("maxmemory-policy volatile-lru", "OOM", "has no key to evict"),
+        ("maxmemory 1gb min-replicas-to-write 3", "NOREPLICAS", "min-replicas-to-write"),
+    ] {
+        assert_eq!(shop.ask(1, 6379, &format!("config set {setting}")), "OK");
+        await_that("writes fail", || shop.ask(1, 6379, "set order paid").starts_with(error));
+        run(&shop, "quorate status shop").require(2, problem);
+    }
+}
+
+#[test]
+fn a_backup_follows_a_new_password_and_a_deleted_node_is_no_outage() {
+    let Some(shop) = Hosts::store("") else { return };
+    await_output(&shop, "quorate cluster call shop flushall", "READONLY");
+    run(&shop, "quorate cluster leave host1 --dry-run").require(0, "added a host");
+    let _backup = Process::start(&mut shell(&shop, "exec quorate backup run shop bucket --upload-every 200ms"));
+    await_output(&shop, "quorate backup list bucket", "can restore");
+    await_output(&shop, "quorate password shop && quorate password shop --end-old", "");
+    await_output(&shop, "quorate cluster call shop client kill user default", "");
+    await_output(&shop, "quorate cli shop set a 1 && quorate cli shop flushall && quorate backup list bucket", "flush");
+    run(&shop, "quorate cluster info rediss://:outdated@#.1").require_refusal("present password");
+
+    let [_, _, replica] = shop.roles();
+    run(&shop, &format!("quorate cluster del-node shop #.{replica}")).must();
+    await_that("the deployment is only degraded", || {
+        let status = run(&shop, "quorate status shop");
+        status.code == Some(1) && status.out.contains("is in no cluster")
+    });
+}
+
+#[test]
+fn a_call_names_the_host_at_which_it_fails() {
+    let node = lone(&["--cluster-announce-hostname", "localhost"]);
+    node.tool("cluster call @ ping").must();
+    node.tool("cluster call @ nothing").require(1, &format!("has failed at {} (localhost)", node.address()));
+}
+
+#[test]
+fn a_command_refuses_a_target_that_it_would_misread() {
+    let node = lone(&["--cluster-databases", "16"]);
+    node.order("CLUSTER ADDSLOTSRANGE 0 16383");
+    let source = Server::start(&[]);
+    source.order("SET other 1; SELECT 2; SET named 1");
+    node.tool(&format!("cluster import @ --from redis://{}/2 --yes", source.address())).require_refusal("one database");
+    assert_eq!(source.ask("GET other"), "1");
+    node.tool("cluster failover @ @ --dry-run").require_refusal("primary already");
+}
+
+const PAGE_LIMIT: Duration = Duration::from_secs(60);
+
+/// The name of each outage, and an alert that a living host raises.
+const OUTAGES: [(&str, &str); 4] = [
+    ("full", "RedisTakesNoWrites"),
+    ("paused", "RedisTakesNoWrites"),
+    ("without-replicas", "RedisTakesNoWrites"),
+    ("without-primary", "RedisClusterDown"),
+];
+
+fn cause(shop: &mut Hosts, outage: &str) {
+    let [primary, first, second] = shop.roles();
+    match outage {
+        "full" => shop.client_at(primary, 6379).order("CONFIG SET maxmemory 1"),
+        "paused" => shop.client_at(primary, 6380).order("CLIENT PAUSE 1000000 WRITE"),
+        "without-replicas" => shop.kill_together(&[first, second]),
+        _ => shop.kill_together(&[primary, first]),
+    }
+}
+
+fn hosts(shop: &Hosts) -> Vec<String> {
+    Vec::from_iter((1..=3).map(|host| format!("{}.{host}:9121", shop.network)))
+}
+
+#[test]
+fn prometheus_pages_within_a_minute_for_each_outage_and_for_no_healthy_store() {
+    if !peers::has_program("prometheus") {
+        return;
+    }
+    let healthy = Hosts::unencrypted();
+    let mut shops: [Hosts; 4] = std::array::from_fn(|_| Hosts::unencrypted());
+    let [served, cut_off] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    let _proxies = [healthy.proxy(&format!("--metrics {served}")), shops[3].proxy(&format!("--metrics {cut_off}"))];
+    let mut jobs = Vec::from_iter(OUTAGES.iter().zip(&shops).map(|((job, _), shop)| (job.to_string(), hosts(shop))));
+    jobs.push(("healthy".to_owned(), [hosts(&healthy), vec![served]].concat()));
+    jobs.push(("proxy".to_owned(), vec![cut_off]));
+    let prometheus = Prometheus::watch(&jobs);
+
+    let mut awaited = BTreeMap::new();
+    for ((outage, alert), shop) in OUTAGES.into_iter().zip(&mut shops) {
+        cause(shop, outage);
+        awaited.insert(outage, (alert, Instant::now()));
+        await_that("status says down", || shop.tool("status shop").code == Some(2));
+    }
+    let (_, since) = awaited["without-primary"];
+    awaited.insert("proxy", ("QuorateDown", since));
+    while !awaited.is_empty() {
+        std::thread::park_timeout(POLL);
+        let false_pages = prometheus.pages("healthy");
+        assert!(false_pages.is_empty(), "{false_pages:?}");
+        for (job, (alert, since)) in awaited.clone() {
+            let pages = prometheus.pages(job);
+            assert_in_time!(since.elapsed() < PAGE_LIMIT, "{job} lacks {alert}, and has {pages:?}");
+            if pages.contains(alert) {
+                println!("{job}: {pages:?} after {:.0?}", since.elapsed());
+                awaited.remove(job);
+            }
+        }
+    }
+    healthy.tool("status shop").must();
 }

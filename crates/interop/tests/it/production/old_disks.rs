@@ -1,9 +1,10 @@
 //! Hosts that return with a cut log, or with the directory that `quorate init` once wrote.
 
 use std::fs;
-use std::process::{Command, Stdio};
 
-use quorate_interop::{Hosts, Process, Server, await_that, is_redis_installed};
+use quorate_interop::{Hosts, Process, Server, await_that};
+
+use super::operator::{await_text, parts_of, run, shell, written_for_cli};
 
 const HOSTS: [usize; 3] = [1, 2, 3];
 
@@ -20,11 +21,6 @@ fn start_and_require(shop: &mut Hosts, key: &str) {
         reply.parse::<u8>().is_ok()
     });
     assert_eq!(reply, "1", "{key}");
-}
-
-fn replace_directory(shop: &Hosts, host: usize, source: &str) {
-    fs::remove_dir_all(shop.path(&format!("host{host}"))).unwrap();
-    shop.run("cp", &format!("-a {source} host{host}")).must();
 }
 
 #[test]
@@ -110,13 +106,9 @@ fn recover_and_start(shop: &mut Hosts, survivor: usize, lost: [usize; 2]) {
 }
 
 fn cut_last_write(shop: &Hosts, primary: usize) {
-    for entry in fs::read_dir(shop.path(&format!("host{primary}/appendonlydir"))).unwrap() {
-        let path = entry.unwrap().path();
+    for path in parts_of(shop, primary, ".aof") {
         let bytes = fs::read(&path).unwrap();
-        let place = bytes.windows(12).position(|word| word == b"acknowledged");
-        if let Some(length) = place
-            && path.extension().is_some_and(|end| end == "aof")
-        {
+        if let Some(length) = bytes.windows(12).position(|word| word == b"acknowledged") {
             fs::write(&path, &bytes[..length]).unwrap();
         }
     }
@@ -124,11 +116,7 @@ fn cut_last_write(shop: &Hosts, primary: usize) {
 
 #[test]
 fn emptied_hosts_found_no_second_store_and_admit_no_ended_password() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = Hosts::empty();
-    shop.init("--hosts #.1 #.2 #.3");
+    let Some(mut shop) = written_for_cli("") else { return };
     shop.run("cp", "-a shop fresh").must();
     shop.start_all(HOSTS);
     shop.await_health("sync set of 3");
@@ -143,7 +131,7 @@ fn emptied_hosts_found_no_second_store_and_admit_no_ended_password() {
     });
     shop.kill_all();
     for host in [1, 2] {
-        replace_directory(&shop, host, &format!("fresh/#.{host}"));
+        run(&shop, &format!("rm -r host{host} && cp -a fresh/#.{host} host{host}")).must();
         shop.start(host);
     }
     let refusal = |shop: &Hosts, host| {
@@ -158,24 +146,14 @@ fn emptied_hosts_found_no_second_store_and_admit_no_ended_password() {
         refusal(&shop, 2).contains("no cluster yet") && met_at.elapsed().as_secs() >= 7
     });
     // The node's own port admits the password of its config file for now.
-    let line = format!("--tls --insecure -h {}.1 -p 6380 subscribe early", shop.network);
-    let mut subscriber = Process::start(
-        Command::new("redis-cli").args(line.split(' ')).env("REDISCLI_AUTH", &old_password).stdout(Stdio::null()),
-    );
-    await_that("it has subscribed", || {
-        shop.ask(1, 6380, &format!("-a {old_password} pubsub channels")).contains("early")
-    });
+    let client = format!("exec redis-cli --tls --insecure -h #.1 -p 6380 -a {old_password} subscribe early >/dev/null");
+    let mut subscriber = Process::start(&mut shell(&shop, &client));
+    await_text(&shop, 1, 6380, &format!("-a {old_password} pubsub channels"), "early");
     shop.start(3);
     subscriber.await_end();
     for host in [1, 2] {
         await_that("the host has the users", || refusal(&shop, host).contains("WRONGPASS"));
     }
-}
-
-/// The files of a host's append-only directory with this ending.
-fn parts_of(shop: &Hosts, host: usize, ending: &str) -> Vec<std::path::PathBuf> {
-    let entries = fs::read_dir(shop.path(&format!("host{host}/appendonlydir"))).unwrap();
-    entries.map(|entry| entry.unwrap().path()).filter(|path| path.to_str().unwrap().ends_with(ending)).collect()
 }
 
 #[test]

@@ -3,63 +3,53 @@
 
 use std::process::{Command, Stdio};
 
-use quorate_interop::faults::{Disk, Lan, are_possible};
+use quorate_interop::harness::fault::{Fault, between};
+use quorate_interop::harness::{Disk, are_possible};
 use quorate_interop::systemd::Container;
-use quorate_interop::{Process, Ran, await_that, binary, build_package, is_healthy, is_redis_installed, peers};
+use quorate_interop::{Hosts, Process, Ran, await_that, build_package, http, is_healthy, is_redis_installed, peers};
 
-/// The hosts db1 to db6 come before it.
-const OPERATOR: usize = 6;
+use super::operator::{commands, shell};
+
 const CLIENT: &str = "quorate cli --timeout 10s --login shop";
 
 struct Site {
-    /// The servers of further hosts, which run without systemd.
-    further: Vec<Process>,
-    /// The containers end before their disks.
-    hosts: Vec<Container>,
-    disks: Vec<Disk>,
-    lan: Lan,
-    place: tempfile::TempDir,
+    /// The hosts db1 to db3. They end before their disks.
+    containers: Vec<Container>,
+    disks: [Disk; 3],
+    /// Its servers are db4 to db6, which run without systemd.
+    shop: Hosts,
 }
 
 impl Site {
     fn create() -> Option<Site> {
-        let place = tempfile::tempdir().unwrap();
-        let names: String = (0..OPERATOR).map(|host| format!("{} db{}\n", Lan::ip(host), host + 1)).collect();
-        std::fs::write(place.path().join("hosts"), names).unwrap();
-        std::os::unix::fs::symlink(binary(), place.path().join("quorate")).unwrap();
-        build_package(place.path());
-        let disks = (0..3).map(|_| Disk::create().unwrap()).collect();
-        let lan = Lan::create(OPERATOR + 1).unwrap();
-        let mut site = Site { hosts: Vec::new(), further: Vec::new(), disks, lan, place };
+        let shop = Hosts::apart(6);
+        let names = String::from_iter((1..=6).map(|host| format!("#.{host} db{host}\n")));
+        std::fs::write(shop.path("hosts"), shop.expand(&names)).unwrap();
+        build_package(shop.place.path());
+        let mut site = Site { containers: Vec::new(), disks: [(); 3].map(|()| Disk::create().unwrap()), shop };
         site.boot().map(|()| site)
     }
 
     /// Only the data directory of a host outlasts its container, so each boot installs the package.
     fn boot(&mut self) -> Option<()> {
-        for (host, disk) in self.disks.iter().enumerate() {
-            let container =
-                self.lan.within(host, || Container::boot_as_host(self.place.path(), &disk.path())).unwrap()?;
+        for (disk, host) in self.disks.iter().zip(1..) {
+            let container = self.shop.within(host, || Container::boot_as_host(self.shop.place.path(), &disk.path()))?;
             container.run("cp /media/hosts /etc/hosts; dpkg --install /media/quorate_*.deb");
-            self.hosts.push(container);
+            self.containers.push(container);
         }
         Some(())
     }
 
+    /// A shell that knows the names of the hosts.
     fn shell(&self, line: &str) -> Command {
-        let mut shell = Command::new("unshare");
-        let script = format!("mount --bind hosts /etc/hosts; PATH=$PWD:$PATH\n{line}");
-        shell
-            .args(["--mount", "sh", "-ec", &script])
-            .current_dir(self.place.path())
-            .env_remove("QUORATE_AUTH")
-            .env_remove("REDISCLI_AUTH")
-            .stdin(Stdio::null());
+        let mut shell = shell(&self.shop, r#"exec unshare --mount sh -ec "mount --bind hosts /etc/hosts; $0""#);
+        shell.arg(line);
         shell
     }
 
     /// Runs a line on the operator's machine.
     fn operate(&self, line: &str) -> Ran {
-        self.lan.within(OPERATOR, || Ran::of(&mut self.shell(line))).unwrap()
+        self.shop.within(0, || Ran::of(&mut self.shell(line)))
     }
 
     #[track_caller]
@@ -71,33 +61,29 @@ impl Site {
 
     /// Runs a line that the page shows for db1 on each host.
     fn on_hosts(&self, line: &str) {
-        for (host, number) in self.hosts.iter().zip(1..) {
-            host.run(&format!(
-                "cd /media; {}",
-                line.trim_start_matches("sudo ").replace("db1", &format!("db{number}"))
-            ));
+        for (container, host) in self.containers.iter().zip(1..) {
+            let line = line.trim_start_matches("sudo ").replace("db1", &format!("db{host}"));
+            container.run(&format!("cd /media; {line}"));
         }
     }
 
     fn cut_power(&mut self) {
-        let cables = Vec::from_iter(
-            (0..3).flat_map(|host| (0..=OPERATOR).flat_map(move |other| [(host, other), (other, host)])),
-        );
-        self.lan.cut(&cables).unwrap();
-        self.hosts.clear();
-        for disk in &self.disks {
-            disk.lose_power().unwrap();
-        }
-        self.lan.mend(&cables).unwrap();
+        let cables = Vec::from_iter((1..=3).flat_map(|host| between(host, [0].into_iter().chain(host..=6))));
+        self.shop.suffer(&Fault::Cut(cables), || {
+            self.containers.clear();
+            for disk in &self.disks {
+                disk.lose_power().unwrap();
+            }
+        });
     }
 }
 
 /// The unit finds the CA and the present password in the host's directory, and shows the hosts by their names.
 fn watch_with_the_dashboard_unit(site: &Site) {
-    let host = &site.hosts[0];
+    let host = &site.containers[0];
     host.run("echo WATCH=/var/lib/quorate/shop > /etc/quorate/dashboard.env; systemctl start quorate-dashboard");
     await_that("the dashboard shows three healthy hosts", || {
-        let state = site.lan.within(0, || quorate_interop::http::json(7379, "/api/state")).unwrap().unwrap_or_default();
+        let state = site.shop.within(1, || http::json(7379, "/api/state")).unwrap_or_default();
         let is_member =
             |node: &&serde_json::Value| state["shard"]["in_sync_set"][node["address"].as_str().unwrap()] == true;
         let members = state["nodes"].as_array().into_iter().flatten().filter(is_member);
@@ -113,18 +99,16 @@ fn lose_power_and_a_disk(site: &mut Site, installation: &[&str]) {
     let role = |host: &usize| site.operate(&format!("{CLIENT} db{}:6380 role", host + 1)).out;
     let primary = (0..3).find(|host| role(host).starts_with("master")).unwrap();
     let mut counter = site.shell(&format!("exec {CLIENT} db2:6379 -r -1 incr counter > counted"));
-    site.further.push(site.lan.within(OPERATOR, || Process::start(counter.stderr(Stdio::null()))).unwrap());
-    let counted = site.place.path().join("counted");
-    let counted = || {
-        std::fs::read_to_string(&counted).unwrap_or_default().lines().filter_map(|line| line.parse::<u64>().ok()).max()
-    };
+    let counter = site.shop.within(0, || Process::start(counter.stderr(Stdio::null())));
+    let path = site.shop.path("counted");
+    let counted = || std::fs::read_to_string(&path).unwrap_or_default().lines().flat_map(str::parse::<u64>).max();
     await_that("the client counts", || counted() > Some(50));
     site.cut_power();
-    site.further.clear();
+    drop(counter);
 
     std::fs::remove_dir_all(site.disks[primary].path().join("shop")).unwrap();
     site.boot().unwrap();
-    site.hosts[primary].run(&format!("cp -r /media/shop/db{} /var/lib/quorate/shop", primary + 1));
+    site.containers[primary].run(&format!("cp -r /media/shop/db{} /var/lib/quorate/shop", primary + 1));
     for line in installation.iter().skip(1) {
         site.on_hosts(line);
     }
@@ -146,10 +130,10 @@ fn each_command_of_the_page_works_and_the_hosts_return_from_a_power_failure_with
         "passwords#Renew the certificates",
         "maintenance#Restart a server",
     ];
-    let commands = Vec::from_iter(places.into_iter().flat_map(super::guides::commands));
+    let all = Vec::from_iter(places.into_iter().flat_map(commands));
     // `guides.rs` runs the commands that only wait or watch.
     let is_watching = |line: &str| line.starts_with("until ") || line.contains(" balance ");
-    let lines = Vec::from_iter(commands.iter().map(String::as_str).filter(|line| !is_watching(line)));
+    let lines = Vec::from_iter(all.iter().map(String::as_str).filter(|line| !is_watching(line)));
     let installation =
         Vec::from_iter(lines.iter().copied().filter(|line| line.starts_with("sudo ") && !line.contains(" restart ")));
     let start = lines.iter().find(|line| line.starts_with("quorate server ")).unwrap();
@@ -160,7 +144,7 @@ fn each_command_of_the_page_works_and_the_hosts_return_from_a_power_failure_with
         }
         match line.split(' ').next().unwrap() {
             "sudo" if line.contains(" restart ") => {
-                for host in &site.hosts {
+                for host in &site.containers {
                     host.run(line.trim_start_matches("sudo "));
                     site.await_health("6 nodes");
                 }
@@ -176,11 +160,12 @@ fn each_command_of_the_page_works_and_the_hosts_return_from_a_power_failure_with
                 assert!(!line.starts_with("quorate cli ") || output == "OK\n", "{line}: {output}");
             }
         }
-        for host in (3..OPERATOR).filter(|_| line.contains(" --add ")) {
-            let mut server = site.shell(&format!("exec {}", start.replace("db1", &format!("db{}", host + 1))));
-            site.further.push(site.lan.within(host, || Process::start(server.stdout(Stdio::null()))).unwrap());
-        }
         if line.contains(" --add ") {
+            for host in 4..=6 {
+                let mut server = site.shell(&format!("exec {}", start.replace("db1", &format!("db{host}"))));
+                let process = site.shop.within(host, || Process::start(server.stdout(Stdio::null())));
+                site.shop.adopt(host, process);
+            }
             site.await_health("cluster of 2 shards");
         }
     }

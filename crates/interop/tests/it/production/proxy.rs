@@ -13,6 +13,8 @@ use quorate_interop::{
     Hosts, Process, Server, TIMEOUT, Talk, Wire, await_that, free_port, http, memory_of, quorate, size, tool,
 };
 
+use super::operator::{run, written};
+
 const LISTENS: &str = "ready to accept connections";
 
 fn connect(address: SocketAddr) -> Client {
@@ -38,8 +40,7 @@ fn a_connection_keeps_its_state_through_a_handover_and_a_crash() {
     assert_eq!([client.info("role"), client.info("aof_enabled")], ["master", "1"]);
     assert!(shop.client_at(replica, 6379).ask("CLIENT LIST").contains(" name=web "));
     await_that("status shows the proxy", || shop.tool("status shop").out.contains("1 proxy, with 3 clients"));
-    let status = shop.tool("status shop --json").out;
-    let listed = &serde_json::from_str::<serde_json::Value>(&status).unwrap()["proxies"][0];
+    let listed = &shop.tool("status shop --json").json()["proxies"][0];
     assert_eq!([&listed["listener"], &listed["version"]], [&proxy.address().to_string(), env!("CARGO_PKG_VERSION")]);
     let digest = client.ask_words(&["SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])"]);
     assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news 1]");
@@ -104,8 +105,7 @@ fn a_primary_without_a_majority_makes_no_proxy_ready() {
 
 #[test]
 fn it_starts_before_its_store_refuses_another_one_and_stops_cleanly() {
-    let mut shop = Hosts::empty();
-    shop.init("--no-tls --hosts #.1 #.2 #.3");
+    let mut shop = written("--no-tls");
     let metrics = free_port();
     let directory = shop.path("shop/application");
     let mut proxy =
@@ -136,11 +136,7 @@ fn it_starts_before_its_store_refuses_another_one_and_stops_cleanly() {
 
     shop.kill_all();
     for host in 1..=3 {
-        let directory = shop.path(&format!("host{host}"));
-        let config = std::fs::read(directory.join("quorate.conf")).unwrap();
-        std::fs::remove_dir_all(&directory).unwrap();
-        std::fs::create_dir(&directory).unwrap();
-        std::fs::write(directory.join("quorate.conf"), config).unwrap();
+        run(&shop, &format!("find host{host} -mindepth 1 ! -name quorate.conf -delete")).must();
     }
     shop.start_all(1..=3);
     shop.roles();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate_interop::{Hosts, Make, Process, Ran, await_that, http, is_redis_installed, try_ask};
 
-use super::guides::{await_output, commands, shell};
+use super::operator::{await_output, commands, shell};
 
 const OLD_PASSWORD: &str = "old-secret";
 

@@ -1,8 +1,14 @@
 //! A subscription begins where its gateway has read it, and ends with its right. Proxies follow the settings of their hosts.
+//! Further tests bound the cost of a message, and the backlog for subscribers that are away.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
 
 use quorate_client::Client;
-use quorate_interop::{Hosts, Server, TIMEOUT, Talk, Wire, await_that, localhost};
+use quorate_interop::{Hosts, Server, Talk, await_that};
 use quorate_stdx::Rng;
+
+use super::operator::parts_of;
 
 /// Publishes right behind each SUBSCRIBE, as redis-py's users do. Returns the number of messages that don't arrive.
 fn greet_rooms(subscriber: &mut Client, publisher: &mut Client) -> usize {
@@ -214,15 +220,118 @@ fn a_host_that_has_missed_the_end_of_a_right_gives_its_subscriber_no_later_messa
 fn a_proxy_follows_the_directives_of_its_hosts() {
     let nodes = Hosts::cluster(3, 0, &["--plain-pipeline-order", "key"]);
     let proxy = Server::proxy(&nodes.node(0).address().to_string());
-    let mut client = Client::connect(localhost(proxy.port()), TIMEOUT).unwrap();
+    let mut client = proxy.connect();
     client.order(&["SET a 1; SET b 1; SET c 1"; 10].join("; "));
     assert_eq!((0..3).map(|node| nodes.figure(node, "plain_spanning_requests")).sum::<u64>(), 0);
 
     client.order("CONFIG SET proto-max-bulk-len 1mb");
     await_that("the proxy refuses a long argument", || {
-        let mut wire = Wire::to(localhost(proxy.port()));
+        let mut wire = proxy.wire();
         wire.send("*2\r\n$4\r\nECHO\r\n$2000000\r\n");
         wire.close_side();
         wire.rest_or_reset().contains("invalid bulk length")
     });
+}
+
+#[test]
+fn the_bus_carries_messages_only_to_a_data_port_with_subscribers() {
+    let shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
+    let mut publisher = shop.client_at(primary, 6379);
+    let mut at_client_port = shop.client_at(replica, 6379);
+    at_client_port.ask("SUBSCRIBE news");
+    let sent_count = || {
+        let info = shop.client_at(primary, 6380).ask("CLUSTER INFO");
+        quorate_interop::field(&info, "cluster_stats_messages_publish_sent").to_owned()
+    };
+    await_that("the bus carries no message", || {
+        let before = sent_count();
+        for _ in 0..20 {
+            assert_eq!(publisher.ask("PUBLISH news early"), "1");
+            assert_eq!(at_client_port.hear(), "[message news early]");
+        }
+        !before.is_empty() && sent_count() == before
+    });
+    for round in 0..20 {
+        let mut at_data_port = shop.client_at(replica, 6380);
+        at_data_port.ask(&format!("SUBSCRIBE round:{round}"));
+        publisher.ask(&format!("PUBLISH round:{round} first"));
+        assert_eq!(at_data_port.hear(), format!("[message round:{round} first]"));
+        at_data_port.ask("UNSUBSCRIBE");
+        // After so many bytes, the primary asks again.
+        publisher.ask_words(&["PUBLISH", "unheard", &"x".repeat(1 << 20)]);
+    }
+}
+
+#[test]
+fn the_backlog_keeps_the_messages_for_a_proxy_that_is_away() {
+    let shop = Hosts::unencrypted();
+    let [primary, ..] = shop.roles();
+    let mut writer = shop.client_at(primary, 6379);
+    writer.order("CONFIG SET repl-backlog-size 100mb");
+    let proxy = shop.proxy("");
+    let mut subscriber = proxy.log_in(&shop.password());
+    subscriber.ask("SUBSCRIBE news");
+    proxy.signal("-STOP");
+    await_that("the primary gives the proxy up", || writer.ask("PUBSUB NUMSUB news") == "[news 0]");
+    writer.ask("PUBLISH news missed");
+    let value = "v".repeat(1_000_000);
+    for _ in 0..40 {
+        writer.ask_words(&["PUBLISH", "unheard", &value]);
+    }
+    // Otherwise the backlog would shrink to 32 MiB within this time.
+    let mut node = shop.client_at(primary, 6380);
+    let shrunk_at = node.figure("uptime_in_seconds") + 8;
+    await_that("the writes are old", || node.figure("uptime_in_seconds") >= shrunk_at);
+    proxy.signal("-CONT");
+    assert_eq!(subscriber.hear(), "[message news missed]");
+}
+
+/// Each write to the append-only file states how much of it was synced before.
+fn count_fsyncs(shop: &Hosts, host: usize) -> u64 {
+    let mut sizes = BTreeSet::new();
+    for file in parts_of(shop, host, "") {
+        let bytes = std::fs::read(file).unwrap();
+        let text = String::from_utf8_lossy(&bytes);
+        sizes.extend(text.lines().filter(|line| line.starts_with("#SYNCED")).map(str::to_owned));
+    }
+    sizes.len() as u64
+}
+
+#[test]
+fn a_write_needs_an_fsync_and_a_message_none_of_its_own() {
+    let shop = Hosts::unencrypted();
+    let hosts @ [_, replica, _] = shop.roles();
+    let mut client = shop.client_at(replica, 6379);
+    let count_all = || hosts.iter().map(|host| count_fsyncs(&shop, *host)).sum::<u64>();
+    let began = Instant::now();
+    let before = count_all();
+    for _ in 0..300 {
+        assert_eq!(client.ask("PUBLISH news text"), "0");
+    }
+    let after_messages = count_all();
+    let seconds = began.elapsed().as_secs();
+    assert!(after_messages - before <= 3 * (seconds + 10), "{} in {seconds} s", after_messages - before);
+    for _ in 0..50 {
+        assert_eq!(client.ask("PUBLISH news text; SET key value"), "0; OK");
+    }
+    // The primary and at least one replica have synced each write.
+    assert!(count_all() - after_messages >= 2 * 49);
+}
+
+#[test]
+fn messages_for_a_node_that_hangs_take_little_memory() {
+    // Otherwise the links to the node would be closed meanwhile.
+    let shop = Hosts::empty().found(3, "--no-tls --set memory-limit=256mb --set cluster-node-timeout=60000");
+    let [primary, replica, _] = shop.roles();
+    let mut subscriber = shop.client_at(replica, 6380);
+    subscriber.ask("SUBSCRIBE other");
+    shop[replica].signal("-STOP");
+    let mut publisher = shop.client_at(primary, 6379);
+    let text = "m".repeat(1 << 20);
+    for _ in 0..60 {
+        assert_eq!(publisher.ask_words(&["PUBLISH", "news", &text]), "0");
+    }
+    let in_links = shop.client_at(primary, 6380).figure("mem_cluster_links");
+    assert!(in_links < 30 << 20, "{in_links}");
 }

@@ -6,7 +6,8 @@ use quorate_interop::dashboard::count_up;
 use quorate_interop::pseudo_terminal::PseudoTerminal;
 use quorate_interop::{Hosts, Ran, Server, await_that, http, tool};
 
-use super::guides::{await_output, set_aside, shell};
+use super::guides::set_aside;
+use super::operator::{await_output, shell};
 
 /// `%` stands for the password.
 const SPELLED_OUT: &str = "--cacert shop/ca.crt #.2:6380";
@@ -188,9 +189,6 @@ fn each_command_takes_each_kind_of_target_and_shows_no_password() {
     run(&shop, "lock --shard shop job -- true").require_refusal("'{job}'");
     run(&shop, "cluster leave shop").require_refusal("name one");
     run(&shop, "cluster call shop auth %").require(1, "OK");
-    await_output(
-        &shop,
-        "quorate lock --login shop --shard #.2:6379 {last} -- quorate lock status --shard shop {last}",
-        "is held",
-    );
+    let status = "quorate lock status --shard shop {last}";
+    await_output(&shop, &format!("quorate lock --login shop --shard #.2:6379 {{last}} -- {status}"), "is held");
 }

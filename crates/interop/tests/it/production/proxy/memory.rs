@@ -4,12 +4,10 @@ use std::time::{Duration, Instant};
 
 use quorate_interop::{Hosts, Server, Talk, Wire, await_that, memory_of};
 
-use super::connect;
-
 const MAX_MEMORY: u64 = 16 << 20;
 
 fn raw_client(shop: &Hosts, proxy: &Server) -> Wire {
-    let mut wire = Wire::to(proxy.address());
+    let mut wire = proxy.wire();
     wire.ask(&format!("AUTH {}", shop.password()), "+OK\r\n");
     wire
 }
@@ -99,7 +97,7 @@ fn only_the_scripts_that_a_host_has_accepted_stay() {
     let proxy = shop.proxy("");
     let mut direct = shop.client_at(1, 6379);
     direct.order("ACL SETUSER reader on >word +get +multi +exec");
-    let mut stranger = connect(proxy.address());
+    let mut stranger = proxy.connect();
     let [mut client, mut reader] = [shop.password(), "reader word".to_owned()].map(|login| proxy.log_in(&login));
     assert!(stranger.ask("EVAL return(1) 0").starts_with("NOAUTH"));
     assert!(reader.ask("MULTI; EVAL return(2) 0; EXEC").contains("EXECABORT"));

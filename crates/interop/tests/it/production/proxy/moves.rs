@@ -4,9 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use quorate_interop::harness::are_possible;
-use quorate_interop::{Hosts, Ran, Server, Talk, await_that};
-
-use super::connect;
+use quorate_interop::{Hosts, Ran, Server, Talk, await_that, try_ask};
 
 /// Returns the path of a new copy of the directory for applications.
 fn copy_application(shop: &Hosts, name: &str) -> String {
@@ -35,11 +33,11 @@ fn a_new_password_strands_only_the_proxies_that_are_named() {
     shop.start_all(1..=3);
     shop.roles();
     for proxy in [&lasting, &stranded] {
-        let mut client = connect(proxy.address());
+        let mut client = proxy.connect();
         await_that("the proxy has new links", || client.ask(&format!("AUTH {}", shop.password())) == "OK");
     }
     let own_password = shop.read("new/proxy-password");
-    assert!(connect(lasting.address()).ask(&format!("AUTH {}", own_password.trim())).starts_with("WRONGPASS"));
+    assert!(lasting.connect().ask(&format!("AUTH {}", own_password.trim())).starts_with("WRONGPASS"));
 }
 
 #[test]
@@ -90,12 +88,8 @@ fn proxies_and_sentinel_clients_follow_a_host_whose_address_changes() {
             nodes.lines().any(|line| line.contains("myself") && line.contains(&format!(" {}:", moved.ip())))
         });
         await_that("its Sentinel port does, too", || {
-            let Ok(mut sentinel) = quorate_client::Client::connect(moved, quorate_interop::TIMEOUT) else {
-                return false;
-            };
-            sentinel
-                .ask("SENTINEL MASTER mymaster; SENTINEL REPLICAS mymaster")
-                .contains(&format!("ip {} ", moved.ip()))
+            let replies = try_ask(moved, "SENTINEL MASTER mymaster; SENTINEL REPLICAS mymaster");
+            replies.contains(&format!("ip {} ", moved.ip()))
         });
         await_that("the proxy writes", || client.ask("SET a 1") == "OK");
     };

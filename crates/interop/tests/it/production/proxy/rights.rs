@@ -10,6 +10,7 @@ use quorate_gateway::{
 use quorate_interop::{Hosts, Talk, Wire, await_that};
 
 use super::connect;
+use crate::production::operator::parts_of;
 
 const READER: &str = "ACL SETUSER reader on >word ~open:* &open +get +set +evalsha +subscribe +multi +exec";
 
@@ -110,10 +111,10 @@ impl Link {
 
     fn inquire(&mut self, query: &StatusQuery) -> Option<Finding> {
         self.send(u64::MAX, &Message::Ask(query.clone()));
-        self.await_message(
-            u64::MAX,
-            |message| if let Message::Answer { finding, .. } = message { Some(finding) } else { None },
-        )
+        self.await_message(u64::MAX, |message| match message {
+            Message::Answer { finding, .. } => Some(finding),
+            _ => None,
+        })
     }
 }
 
@@ -160,8 +161,7 @@ fn require_rights(link: &mut Link) {
 
 /// The id of the incarnation in the last receipt of a host's append-only files.
 fn logged_incarnation(shop: &Hosts, host: usize) -> u64 {
-    let files = std::fs::read_dir(shop.path(&format!("host{host}/appendonlydir"))).unwrap();
-    let log = Vec::from_iter(files.flat_map(|file| std::fs::read(file.unwrap().path()).unwrap()));
+    let log = Vec::from_iter(parts_of(shop, host, "").iter().flat_map(|file| std::fs::read(file).unwrap()));
     let id = log.windows(19).rev().find_map(|bytes| bytes.strip_prefix(b"quorate-r1 ")).unwrap();
     u64::from_le_bytes(id.try_into().unwrap())
 }

@@ -1,13 +1,15 @@
-//! The Sentinel clients and cluster clients of libraries, at hosts with names and TLS.
+//! Libraries at a store: their Sentinel clients and cluster clients at hosts with names and TLS, and their first requests.
 
 use std::process::Command;
 
 use quorate_interop::faults::are_possible;
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{Hosts, TIMEOUT, await_that, is_redis_installed};
+use quorate_interop::{Hosts, Ran, TIMEOUT, Talk as _, await_that, fields, is_redis_installed, items};
 use redis::cluster::ClusterClient;
 use redis::sentinel::{SentinelClient, SentinelClientBuilder, SentinelServerType};
 use redis::{Client, Commands as _, ConnectionAddr, TlsCertificates, TlsMode};
+
+use crate::compatibility::applications::outlast_at;
 
 const HOSTS: [usize; 3] = [1, 2, 3];
 /// Names the file that stands for /etc/hosts.
@@ -28,9 +30,8 @@ fn repeat_with_own_names() {
     let script = format!("mount --bind \"${HOSTS_FILE}\" /etc/hosts; exec \"$0\" --exact \"$1\"");
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-ec", &script]).arg(std::env::current_exe().unwrap());
-    let output = command.arg(std::thread::current().name().unwrap()).env(HOSTS_FILE, file.path()).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("ok. 1 passed"), "{said}{}", String::from_utf8_lossy(&output.stderr));
+    Ran::of(command.arg(std::thread::current().name().unwrap()).env(HOSTS_FILE, file.path()))
+        .require(0, "ok. 1 passed");
 }
 
 fn start(shop: &mut Hosts) {
@@ -128,4 +129,55 @@ fn sentinel_clients_and_cluster_clients_outlast_a_failover() {
     for writer in writers {
         writer.end();
     }
+}
+
+/// Runs the code of docs/applications.md with the TLS and the password of `quorate init`.
+#[test]
+fn the_code_for_applications_connects_as_it_stands_and_outlasts_a_failover() {
+    let Some(mut shop) = Hosts::store("") else { return };
+    let [primary, replica, _] = shop.roles();
+    let host = format!("{}.{replica}", shop.network);
+    let place = shop.place.path().to_owned();
+    outlast_at(&place, &host, "production", &[], |_| shop.kill(primary));
+}
+
+/// Whether the replies by which a library sets itself up have this version.
+fn reports(client: &mut quorate_client::Client, version: &str) -> bool {
+    fields(&client.reply("HELLO"))["version"] == version && client.info("redis_version") == version
+}
+
+#[test]
+fn each_way_in_reports_the_version_of_the_directive() {
+    let shop = Hosts::unencrypted();
+    let proxy = shop.proxy("");
+    let mut proxied = proxy.log_in(&shop.password());
+    let mut direct = [6379, 6380, 26379, 26380].map(|port| shop.client_at(2, port));
+    let script = ["EVAL", "return redis.REDIS_VERSION", "0"];
+    assert!(reports(&mut proxied, "8.6.0") && direct.iter_mut().all(|client| reports(client, "8.6.0")));
+    assert_eq!(proxied.ask_words(&script), "8.6.0");
+
+    assert!(proxied.ask("CONFIG SET reported-version 7.2").contains("three numbers"));
+    proxied.order("CONFIG SET reported-version 7.2.4");
+    await_that("all report the older version", || {
+        reports(&mut proxied, "7.2.4")
+            && proxied.ask_words(&script) == "7.2.4"
+            && direct.iter_mut().all(|client| reports(client, "7.2.4"))
+    });
+    // A new proxy may hear any host first.
+    await_that("all hosts have the setting", || (1..=3).all(|host| reports(&mut shop.client_at(host, 6380), "7.2.4")));
+    // A library reads the version only once, so the first client of a new proxy must get it too.
+    let later = shop.proxy("");
+    assert!(reports(&mut later.log_in(&shop.password()), "7.2.4"));
+}
+
+/// From version 8 on, rueidis asks CLUSTER SHARDS in place of CLUSTER SLOTS, and forgets the nodes that are not online.
+#[test]
+fn the_empty_replicas_of_a_new_store_are_online() {
+    let shop = Hosts::unencrypted();
+    let mut client = shop.client_at(1, 6380);
+    await_that("three nodes are online", || {
+        let shards = client.reply("CLUSTER SHARDS");
+        let nodes = items(&items(&items(&shards)[0])[3]);
+        nodes.iter().filter(|node| fields(node)["health"] == "online").count() == 3
+    });
 }

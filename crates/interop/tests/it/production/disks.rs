@@ -1,13 +1,14 @@
-//! Tests disks that fill up, and files that another program damages.
+//! Tests disks that fill up or stay slow, and files that another program damages.
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_interop::Make::Ours;
 use quorate_interop::harness::Disk;
-use quorate_interop::{Hosts, Ran, Server, assert_in_time, await_data, await_that, is_redis_installed};
+use quorate_interop::{Hosts, Server, Talk as _, assert_in_time, await_data, await_that};
+
+use super::operator::written_for_cli;
 
 const ALWAYS: &str = "appendonly yes\nappendfsync always\nsave ''";
 const MIB: usize = 1 << 20;
@@ -33,13 +34,9 @@ fn on(disk: &Disk, lines: &str) -> Server {
 #[test]
 fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
     let Some(disks) = (0..3).map(|_| disk()).collect::<Option<Vec<Disk>>>() else { return };
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = Hosts::empty();
-    shop.init("--hosts #.1 #.2 #.3");
+    let Some(mut shop) = written_for_cli("") else { return };
     for (host, disk) in (1..).zip(&disks) {
-        Ran::of(Command::new("cp").arg("-aT").arg(shop.path(&format!("shop/#.{host}"))).arg(disk.path())).must();
+        shop.run("cp", &format!("-aT shop/#.{host} {}", disk.path().display())).must();
         std::os::unix::fs::symlink(disk.path(), shop.path(&format!("host{host}"))).unwrap();
         shop.start(host);
     }
@@ -88,8 +85,7 @@ fn a_server_warns_and_then_refuses_writes_before_they_run() {
     assert_eq!(server.info("disk_space_low"), "0");
     leave_free(&disk, 24 * MIB);
     server.await_info("disk_space_low", "1");
-    let status = quorate_interop::tool(&format!("status {}", server.address()));
-    assert!(status.is_ok() && status.out.contains("its disk is nearly full"), "{status}");
+    server.tool("status @").require(0, "its disk is nearly full");
 
     let set = |key: &str, size: usize| server.ask_words(&["SET", key, &"x".repeat(size)]);
     assert!(set("huge", 30 * MIB).contains("MISCONF"));
@@ -199,4 +195,25 @@ fn a_store_writes_its_deleted_files_again_and_reports_what_it_cannot_mend() {
     for text in ["Move the directory back", "Set appendonly yes", "Set appendfsync always"] {
         await_that(&format!("status says: {text}"), || shop.status().said().contains(text));
     }
+}
+
+/// The host first gives up its role, and then its place in the sync set.
+#[test]
+fn a_primary_with_a_slow_disk_hands_over_and_stays_out_until_it_keeps_up() {
+    let shop = Hosts::empty().found(3, "--no-tls --set enable-debug-command=yes");
+    let [slow, replica, other] = shop.roles();
+    let mut client = shop.client_at(replica, 6379);
+    let mut count = 0;
+    let mut write_until = |what: &str, members: &str| {
+        await_that(what, || {
+            count += 1;
+            assert_eq!(client.ask("INCR count"), count.to_string());
+            [replica, other].into_iter().any(|host| shop.client_at(host, 6380).info("sync_repl_members") == members)
+        });
+    };
+    shop.client_at(slow, 6380).order("DEBUG AOF-FLUSH-SLEEP 100000");
+    write_until("another host leads", "3");
+    write_until("the slow host is out", "2");
+    shop.client_at(slow, 6380).order("DEBUG AOF-FLUSH-SLEEP 0");
+    write_until("it is back", "3");
 }
