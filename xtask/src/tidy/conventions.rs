@@ -12,10 +12,6 @@ const EMPTY_NAMES: &[&str] = &["utils", "util", "common", "manager", "helper", "
 const UNDONE: &[&str] = &["todo", "unimplemented", "dbg"];
 /// Files whose tests may sleep, with reasons.
 const SLEEPERS: &[(&str, &str)] = &[
-    (
-        "crates/interop/tests/it/cluster/migration_speed.rs",
-        "its clients write at a rate, and would take the servers' cores if they spun",
-    ),
     ("crates/interop/tests/it/compatibility/applications/redis_rs.rs", "the manual's code pauses between attempts"),
 ];
 

@@ -1,12 +1,10 @@
-//! Tests clusters of our nodes and Redis', which redis-cli forms.
+//! Tests clusters of our nodes and Redis', which redis-cli forms. This file also has the steps that the subjects share.
 
 mod balance;
 mod bus;
-mod clients;
 mod create;
 mod databases;
 pub(crate) mod faults;
-mod flush;
 mod held_writes;
 mod isolation;
 mod join;
@@ -16,7 +14,6 @@ mod lifecycle;
 mod migration;
 mod migration_speed;
 mod operator;
-mod outage;
 mod problems;
 mod reshard;
 mod tools;
@@ -27,9 +24,9 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::cluster::{EVEN, addresses, ask_any, join, lone, start, start_all};
+use quorate_interop::cluster::{EVEN, addresses, ask_any, join, lone, start_all};
 use quorate_interop::peers::has_program;
-use quorate_interop::{Hosts, Make, Ran, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, free_port};
+use quorate_interop::{Hosts, Make, Ran, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that};
 
 const MIXED: [Make; 6] = [Ours, Redis, Ours, Redis, Ours, Redis];
 const KEYS: usize = 300;
@@ -61,14 +58,35 @@ pub(crate) fn form(makes: &[Make], options: &[&str]) -> Option<Hosts> {
     Some(nodes)
 }
 
-/// The same, with keys that all replicas have.
-fn filled(makes: &[Make], options: &[&str]) -> Option<Hosts> {
-    let nodes = form(makes, options)?;
+/// Writes keys, and waits until all replicas of the three primaries have them.
+fn filled(nodes: Hosts) -> Hosts {
     nodes.node(0).write_keys(KEYS);
-    await_data("the replicas have the keys", || {
-        nodes.running().map(Server::key_count).sum::<usize>() == KEYS * makes.len() / 3
+    let count = || nodes.running().map(Server::key_count).sum::<usize>();
+    await_data("the replicas have the keys", || count() == KEYS * nodes.len() / 3);
+    nodes
+}
+
+/// Sends the same requests to each node. All must be answered with `OK`.
+#[track_caller]
+pub(crate) fn order_all<'s>(nodes: impl IntoIterator<Item = &'s Server>, requests: &str) {
+    for node in nodes {
+        node.order(requests);
+    }
+}
+
+/// Moves a range of slots as a whole. It repeats the order, because a migration fails while a node is not ready.
+#[track_caller]
+pub(crate) fn move_slots(source: &Server, first: u16, last: u16, target: &Server) {
+    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", target.id());
+    await_that("the slots have moved", || {
+        source.ask(&order);
+        target.own_slots().contains(&last) && !source.own_slots().contains(&last)
     });
-    Some(nodes)
+}
+
+/// The line of CLUSTER NODES in which `node` describes the one with this ID; empty if it knows none.
+fn line_of(node: &Server, id: &str) -> String {
+    node.ask("CLUSTER NODES").lines().find(|line| line.starts_with(id)).unwrap_or_default().to_owned()
 }
 
 /// redis-cli asks one node after the other while gossip goes on, so a first check can fail.
@@ -86,11 +104,9 @@ fn has_all_keys(nodes: &Hosts) -> bool {
 #[test]
 fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
     // redis-cli would choose the pairs by chance. Here each primary has a replica of the other make.
-    let Some(started) = MIXED.iter().map(|make| start(*make, &QUICK_GOSSIP)).collect() else { return };
-    let mut nodes = join(started, &EVEN);
+    let Some(started) = start_all(&MIXED, &QUICK_GOSSIP) else { return };
+    let mut nodes = filled(join(started, &EVEN));
     nodes.await_agreement();
-    nodes.node(0).write_keys(KEYS);
-    await_data("the replicas have the keys", || nodes.running().map(Server::key_count).sum::<usize>() == 2 * KEYS);
     // Our replica takes over before the node timeout. One of Redis can't show that it is complete, and waits for it.
     nodes.kill(1);
     let killed = Instant::now();
@@ -110,7 +126,7 @@ fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
 /// However short its link was, the replica has every acknowledged write.
 #[test]
 fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
-    let Some(mut nodes) = filled(&[Ours; 3], &[]) else { return };
+    let Some(mut nodes) = form(&[Ours; 3], &[]).map(filled) else { return };
     nodes.push(lone(&[]));
     nodes.node(3).meet(nodes.node(0));
     nodes.await_all("all know each other", |node| node.cluster_info("cluster_known_nodes") == "4");
@@ -128,7 +144,7 @@ fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
 /// The empty primary is back before a node has missed it. A full sync would then empty its replica.
 #[test]
 fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_everything() {
-    let Some(mut nodes) = filled(&[Ours; 6], &[]) else { return };
+    let Some(mut nodes) = form(&[Ours; 6], &[]).map(filled) else { return };
     nodes.start(0);
     assert!(matches!(nodes.node(0).call(&["SET", "key:0", "2"]), Some(Reply::Error(_))), "the node must refuse writes");
     await_data("the cluster has all keys", || has_all_keys(&nodes));
@@ -138,7 +154,7 @@ fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_ever
 
 #[test]
 fn our_nodes_and_real_ones_exchange_slots_and_roles_and_lose_nothing() {
-    let Some(nodes) = filled(&MIXED, &QUICK_GOSSIP) else { return };
+    let Some(nodes) = form(&MIXED, &QUICK_GOSSIP).map(filled) else { return };
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {
         await_clean_check(nodes.node(from));
         let text = redis_cli(&reshard(nodes.node(from), nodes.node(to), 160)).must();
@@ -157,7 +173,7 @@ fn our_nodes_and_real_ones_exchange_slots_and_roles_and_lose_nothing() {
 
 #[test]
 fn saveconfig_answers_when_the_file_is_written() {
-    let node = Server::start(&["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()]);
+    let node = lone(&[]);
     let mut client = node.connect();
     client.order("CLUSTER ADDSLOTS 0");
     for slot in 1..10 {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate_interop::cluster::lone;
 use quorate_interop::writers::{Plan, Writers};
-use quorate_interop::{Hosts, Make, Server, TIMEOUT, await_that, cluster, is_measurement, size, tool};
+use quorate_interop::{Hosts, Make, Server, TIMEOUT, await_that, cluster, is_measurement, size};
 
 const OPTIONS: [&str; 6] = ["--cluster-balance", "yes", "--cluster-node-timeout", "3000", "--network-threads", "1"];
 /// The new nodes must have work after this time.
@@ -13,21 +13,6 @@ const LIMIT: Duration = Duration::from_secs(10);
 /// Whether the node has slots, or a primary.
 fn has_work(node: &Server) -> bool {
     !node.is_primary() || !node.own_slots().is_empty()
-}
-
-/// Adds two nodes, and removes one of them. Returns the time until both had work.
-fn grow_and_shrink(cluster: &mut Hosts) -> Duration {
-    let begun = Instant::now();
-    for _ in 0..2 {
-        let node = lone(&OPTIONS);
-        node.meet(cluster.node(0));
-        cluster.push(node);
-    }
-    await_that("the new nodes have work", || cluster[3..].iter().all(has_work));
-    let took = begun.elapsed();
-    tool(&format!("cluster leave {} --timeout 60", cluster.node(3).address())).must();
-    assert!(!has_work(cluster.node(3)), "it still has slots");
-    took
 }
 
 #[test]
@@ -43,12 +28,20 @@ fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client(
     let rate = size(2000, 20_000);
     let mut client = Writers::start([Plan::steady(&cluster[..1], rate, TIMEOUT)]);
     client.await_more(1000);
-    let took = grow_and_shrink(&mut cluster);
+
+    let begun = Instant::now();
+    for _ in 0..2 {
+        let node = lone(&OPTIONS);
+        node.meet(cluster.node(0));
+        cluster.push(node);
+    }
+    await_that("the new nodes have work", || cluster[3..].iter().all(has_work));
+    let took = begun.elapsed();
+    cluster[3].tool("cluster leave @ --timeout 60").must();
+    assert!(!has_work(cluster.node(3)), "it still has slots");
     cluster.kill(3);
     let known = (4 + usize::from(redis.is_some())).to_string();
-    cluster.await_all("the others forget the node that has left", |node| {
-        node.cluster_info("cluster_known_nodes") == known
-    });
+    cluster.await_all("the others forget it", |node| node.cluster_info("cluster_known_nodes") == known);
     client.await_more(1000);
     client.require_at(cluster.node(0));
     println!("both nodes had work after {took:.1?}; {rate} requests a second: {client}");

@@ -2,7 +2,6 @@
 //! it gets. Encoding the packet again must give the same bytes.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Instant;
 
 use quorate_cluster::packet::{self, Body, Header, Heartbeat, Packet};
@@ -12,21 +11,21 @@ use quorate_interop::{
 };
 use quorate_stdx::Rng;
 
-struct Link(TcpStream);
+struct Link(Wire);
 
 impl Link {
     fn send(&mut self, header: &Header, body: Body) {
         let mut bytes = Vec::new();
         Packet { header: Some(Box::new(header.clone())), body }.encode(&mut bytes);
-        self.0.write_all(&bytes).unwrap();
+        self.0.send(bytes);
     }
 
     fn receive(&mut self) -> Packet {
+        let Link(Wire(stream)) = self;
         let mut bytes = vec![0; packet::LIGHT_HEADER];
-        self.0.read_exact(&mut bytes).unwrap();
-        let length = packet::length(&bytes).unwrap().unwrap();
-        bytes.resize(length, 0);
-        self.0.read_exact(&mut bytes[packet::LIGHT_HEADER..]).unwrap();
+        stream.read_exact(&mut bytes).unwrap();
+        bytes.resize(packet::length(&bytes).unwrap().unwrap(), 0);
+        stream.read_exact(&mut bytes[packet::LIGHT_HEADER..]).unwrap();
         let packet = Packet::decode(&bytes).unwrap().unwrap();
         let mut again = Vec::new();
         packet.encode(&mut again);
@@ -88,12 +87,12 @@ fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
 
     // After a MEET, the node opens a link of its own. It knows us when we have answered there.
     let mut us = introduction(address.port(), Some(real_id));
-    let mut to_it = Link(Wire::to(localhost(real.bus_port())).0);
+    let mut to_it = Link(Wire::to(localhost(real.bus_port())));
     to_it.send(&us, heartbeat(Heartbeat::Meet));
     let answer = to_it.receive();
     assert!(matches!(answer.body, Body::Heartbeat { kind: Heartbeat::Pong, .. }));
     assert_eq!(answer.header.as_ref().unwrap().sender, real_id);
-    let mut from_it = Link(Wire::over(listener.accept().unwrap().0).0);
+    let mut from_it = Link(Wire::over(listener.accept().unwrap().0));
     from_it.await_packet(&us, is_ping);
     from_it.send(&us, heartbeat(Heartbeat::Pong));
     from_it.await_packet(&us, is_ping);
@@ -106,10 +105,8 @@ fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
         client.ask(&format!("{command} news hello"));
         let is_message = |packet: &Packet| matches!(packet.body, Body::Publish(_));
         let Body::Publish(published) = from_it.await_packet(&us, is_message).body else { unreachable!() };
-        assert_eq!(
-            (published.sharded, &*published.channel, &*published.message),
-            (sharded, &b"news"[..], &b"hello"[..])
-        );
+        assert_eq!(published.sharded, sharded);
+        assert_eq!([&*published.channel, &*published.message], [&b"news"[..], b"hello"]);
     }
 
     to_it.send(&us, Body::ManualStart);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{join, shares};
-use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, cluster, tool};
+use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, cluster, side_by_side, tool};
 use quorate_stdx::Rng;
 
 /// The slot of the tag `{b}`, which the first node owns.
@@ -100,13 +100,8 @@ fn a_slot_moves_with_all_databases() {
 }
 
 #[test]
-fn a_slot_moves_to_valkey_with_all_databases() {
-    migrate([Make::Ours, Make::Valkey]);
-}
-
-#[test]
-fn a_slot_moves_from_valkey_with_all_databases() {
-    migrate([Make::Valkey, Make::Ours]);
+fn a_slot_moves_to_and_from_valkey_with_all_databases() {
+    side_by_side([[Make::Ours, Make::Valkey], [Make::Valkey, Make::Ours]], migrate);
 }
 
 #[test]

@@ -23,37 +23,31 @@ pub(crate) fn play_case(cases: &[Case], seconds: u64, name: &str, is_durable: bo
     Some(row)
 }
 
-fn play(name: &str, is_durable: bool) -> Option<Row> {
-    play_case(&CLUSTER_CASES, 4, name, is_durable)
+/// Checks the result of a case, if this machine can play it.
+fn play(name: &str, is_durable: bool, is_good: impl Fn(&Row) -> bool) {
+    let Some(row) = play_case(&CLUSTER_CASES, 4, name, is_durable) else { return };
+    assert!(is_good(&row), "{row:?}");
 }
 
 #[test]
 fn a_primary_that_is_cut_off_with_clients_stops_and_is_replaced() {
-    if let Some(row) = play("partition", false) {
-        assert!(row.lost_for < TAKEN_MAX, "{row:?}");
-    }
+    play("partition", false, |row| row.lost_for < TAKEN_MAX);
 }
 
 #[test]
 fn a_primary_that_is_back_at_once_with_nothing_makes_nobody_empty() {
-    if let Some(row) = play("restart-empty", false) {
-        assert_eq!(row.lost.total(), 0, "{row:?}");
-    }
+    play("restart-empty", false, |row| row.lost.total() == 0);
 }
 
 #[test]
 fn a_replica_that_is_cut_off_changes_nothing() {
-    if let Some(row) = play("partition-replica", false) {
-        assert_eq!((row.lost.total(), row.replaced), (0, None));
-        assert!(row.outage < row.apart + PAUSE_MAX, "{row:?}");
-    }
+    let is_calm = |row: &Row| row.replaced.is_none() && row.outage < row.apart + PAUSE_MAX;
+    play("partition-replica", false, |row| row.lost.total() == 0 && is_calm(row));
 }
 
 #[test]
 fn a_durable_primary_that_is_cut_off_loses_nothing_although_its_clock_jumps_back() {
-    if let Some(row) = play("clock-jump", true) {
-        assert_eq!((row.lost.total(), row.overlap), (0, Duration::ZERO), "{row:?}");
-    }
+    play("clock-jump", true, |row| row.lost.total() == 0 && row.overlap.is_zero());
 }
 
 #[test]
@@ -68,7 +62,5 @@ fn with_a_profile_a_silent_primary_is_replaced_before_the_node_timeout() {
 
 #[test]
 fn replicas_that_vote_replace_two_of_three_primaries() {
-    if let Some(row) = play("partition-two", true) {
-        assert_eq!((row.lost.total(), row.overlap), (0, Duration::ZERO), "{row:?}");
-    }
+    play("partition-two", true, |row| row.lost.total() == 0 && row.overlap.is_zero());
 }

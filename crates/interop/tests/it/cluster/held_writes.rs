@@ -77,9 +77,8 @@ fn a_real_replica_takes_over_while_clients_wait_for_it() {
         Traffic::during(8, client, |_| {
             await_that("clients wait", || ours.ask("DBSIZE") == "8");
             real.order("CLUSTER FAILOVER");
-            await_that("the failover has ended", || {
-                real.is_primary() || real.log().contains("Manual failover timed out")
-            });
+            let has_timed_out = || real.log().contains("Manual failover timed out");
+            await_that("the failover has ended", || real.is_primary() || has_timed_out());
         });
         assert_eq!(real.info("role"), "master", "round {round}: the real replica never caught up");
         await_that("our server follows", || ours.is_linked());

@@ -11,6 +11,8 @@ use quorate_interop::{
 };
 use quorate_stdx::Rng;
 
+use super::order_all;
+
 const KEYS: usize = 50;
 
 fn count_known(node: &Server) -> usize {
@@ -22,11 +24,9 @@ const OPTIONS: &str = "--appendonly yes --cluster-node-timeout 2000 --cluster-se
 /// Waits until the nodes are one cluster that works, with three primaries. Returns its ID.
 fn await_cluster(nodes: &[Server]) -> String {
     let count = nodes.len().to_string();
-    let expected = [("cluster_state", "ok"), ("cluster_slots_ok", "16384"), ("cluster_size", "3")];
-    let is_whole = |node: &Server| {
-        let is_complete = node.cluster_info("cluster_known_nodes") == count;
-        is_complete && expected.iter().all(|(field, value)| node.cluster_info(field) == *value)
-    };
+    let expected = [("known_nodes", &*count), ("state", "ok"), ("slots_ok", "16384"), ("size", "3")];
+    let is_whole =
+        |node: &Server| expected.iter().all(|(name, it)| node.cluster_info(&format!("cluster_{name}")) == *it);
     await_that("the nodes form a cluster", || nodes.iter().all(is_whole));
     let mut ids: Vec<String> = nodes.iter().map(|node| node.cluster_info("cluster_id")).collect();
     ids.dedup();
@@ -77,17 +77,14 @@ fn nodes_find_each_other_again_when_all_have_new_addresses() {
 #[test]
 fn two_clusters_stay_apart_whoever_meets_whom() {
     let [one, other] = &[0; 2].map(|_| node(Make::Ours).unwrap());
-    for node in &[one, other] {
-        node.order("CLUSTER ADDSLOTSRANGE 0 16383");
-    }
+    order_all([one, other], "CLUSTER ADDSLOTSRANGE 0 16383");
     await_that("both have an ID", || [one, other].iter().all(|node| !node.cluster_info("cluster_id").is_empty()));
     let ids = [one, other].map(|node| node.cluster_info("cluster_id"));
     assert_ne!(ids[0], ids[1]);
 
     one.meet(other);
     for (node, other) in [(one, &ids[1]), (other, &ids[0])] {
-        let text = format!("it belongs to cluster {other}, and this node to");
-        node.await_log(&text);
+        node.await_log(&format!("it belongs to cluster {other}, and this node to"));
     }
     await_that("the handshake has ended", || count_known(one) == 1);
     assert_eq!((count_known(other), one.cluster_info("cluster_size").as_str()), (1, "1"));
@@ -121,8 +118,7 @@ fn a_replica_copies_nothing_from_another_node_at_the_address_of_its_primary() {
 #[test]
 fn a_node_joins_only_with_the_secret_unless_it_can_know_none() {
     let [member, other] = [0; 2].map(|_| node(Make::Ours).unwrap());
-    member.order("CLUSTER ADDSLOTSRANGE 0 16383");
-    member.order("CONFIG SET cluster-secret correct-horse");
+    member.order("CLUSTER ADDSLOTSRANGE 0 16383; CONFIG SET cluster-secret correct-horse");
     // A handshake without an answer lasts as long as this, and the next one can't begin before.
     other.order("CONFIG SET cluster-node-timeout 1000");
     other.meet(&member);
@@ -165,10 +161,8 @@ fn one_command_recovers_a_cluster_that_has_lost_its_majority() {
     let recover = |option: &str| tool(&format!("cluster recover {option} {}", nodes[0].address()));
     await_that("each node misses the lost ones", || recover("--dry-run").is_ok());
     let told = recover("--dry-run").out;
-    assert!(
-        told.contains(&format!("{} takes over", nodes[1].address())) && told.contains("No replica answers"),
-        "{told}"
-    );
+    let successor = format!("{} takes over", nodes[1].address());
+    assert!(told.contains(&successor) && told.contains("No replica answers"), "{told}");
     recover("--yes").must();
 
     let of_first = (0..KEYS).map(|number| format!("key:{number}")).filter(|key| slot(key.as_bytes()) < 5461);

@@ -9,11 +9,10 @@ use quorate_stdx::Rng;
 
 /// The node that has the keys `{t}...`, and the other one.
 fn source_and_target(options: &str) -> [Server; 2] {
-    let cluster =
+    let mut cluster =
         Hosts::joined(2, &format!("--cluster-shards 2 --cluster-replicas 0 --proto-max-bulk-len 1mb {options}"));
-    let mut nodes = Vec::from_iter(cluster.servers);
-    nodes.sort_by_key(|node| node.ask("EXISTS {t}") != "0");
-    nodes.try_into().unwrap()
+    cluster.sort_by_key(|node| node.ask("EXISTS {t}") != "0");
+    cluster.servers.try_into().unwrap()
 }
 
 /// Moves the slot of `{t}`. The migration must end in this state.
@@ -24,8 +23,13 @@ fn migrate(source: &Server, target: &Server, state: &str) {
 }
 
 /// Moves the slot while a client sends drawn requests. A single server gets the same requests, and must give the same replies, also
-/// to `reads` in the end. Returns the longest wait for a reply.
-fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Sync, reads: &[&str]) -> Duration {
+/// to `reads` in the end. The target may begin at most `copies` copies in pieces. Returns the longest wait for a reply.
+fn move_under_load(
+    fill: &[String],
+    draw: impl Fn(&mut Rng, u64) -> String + Sync,
+    reads: &str,
+    copies: u64,
+) -> Duration {
     let [source, target] = source_and_target("");
     let model = Server::start(&[]);
     let mut model = model.connect();
@@ -50,12 +54,12 @@ fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Syn
         waits.into_iter().max().unwrap_or_default()
     };
     let longest = Traffic::during(1, client, |_| migrate(&source, &target, "success"));
-    for line in reads {
+    for line in reads.split("; ") {
         compare(line);
     }
     let deletions = target.calls("del");
     // Each copy in pieces begins with a DEL.
-    assert!(deletions <= 3, "copies have begun again: {deletions}");
+    assert!(deletions <= copies, "copies have begun again: {deletions}");
     longest[0]
 }
 
@@ -75,9 +79,9 @@ fn a_large_queue_is_copied_once_while_clients_use_both_of_its_ends() {
         _ => "LPOP {t}working 2".to_owned(),
     };
     // The client parses a reply anew after each read, so one of 300 MB would take minutes.
-    let pages = (0..2 * count).step_by(500).map(|first| format!("LRANGE {{t}}queue {first} {}", first + 499));
-    let reads: Vec<String> = pages.chain(["LLEN {t}queue", "LRANGE {t}working 0 -1"].map(str::to_owned)).collect();
-    let longest = move_under_load(&fill, draw, &reads.iter().map(String::as_str).collect::<Vec<_>>());
+    let pages = (0..2 * count).step_by(500).map(|first| format!("LRANGE {{t}}queue {first} {}; ", first + 499));
+    let reads = String::from_iter(pages) + "LLEN {t}queue; LRANGE {t}working 0 -1";
+    let longest = move_under_load(&fill, draw, &reads, 3);
     println!("the longest wait of a write: {longest:.1?}");
     assert!(!is_measurement() || longest < Duration::from_millis(100));
 }
@@ -88,26 +92,26 @@ fn values_above_the_limit_of_an_argument_move_while_clients_change_them() {
     let mut fill: Vec<String> = (1..=400).map(|number| format!("XADD {{t}}stream {number}-0 f {text}")).collect();
     fill.extend((0..200).map(|number| format!("HSET {{t}}hash f{number} {text}")));
     fill.extend((0..60).map(|_| format!("APPEND {{t}}text {text}")));
+    fill.extend((0..3000).map(|number| format!("ZADD {{t}}zset {number} m{number}")));
     // Some entries are pending, although they are trimmed or deleted.
-    let groups = [
-        "XGROUP CREATE {t}stream g 0",
-        "XREADGROUP GROUP g one COUNT 50 STREAMS {t}stream >",
-        "XGROUP CREATECONSUMER {t}stream g idle",
-    ];
-    fill.extend(groups.into_iter().chain(["XTRIM {t}stream MINID 10", "XDEL {t}stream 20 300"]).map(str::to_owned));
-    let draw = |rng: &mut Rng, number: u64| match rng.below(8) {
+    let groups = "XGROUP CREATE {t}stream g 0; XREADGROUP GROUP g one COUNT 50 STREAMS {t}stream >; \
+                  XGROUP CREATECONSUMER {t}stream g idle; XTRIM {t}stream MINID 10; XDEL {t}stream 20 300";
+    fill.extend(groups.split("; ").map(str::to_owned));
+    let draw = |rng: &mut Rng, number: u64| match rng.below(11) {
         0 | 1 => format!("XADD {{t}}stream {number}-0 f v"),
         2 => "XREADGROUP GROUP g two COUNT 1 STREAMS {t}stream >".to_owned(),
         3 => format!("XACK {{t}}stream g {}", 30 + rng.below(400)),
         4 => format!("XDEL {{t}}stream {}", 2 * rng.below(100)),
         5 => format!("HSET {{t}}hash f{} {number}", rng.below(20)),
         6 => format!("SETRANGE {{t}}text {} {number}", rng.below(600_000)),
+        7 => format!("ZINCRBY {{t}}zset 1 m{}", rng.below(3010)),
+        8 => "HINCRBY {t}hash total 1".to_owned(),
+        9 => format!("HSET {{t}}hash new{number} 1"),
         _ => "APPEND {t}text more".to_owned(),
     };
-    let mut reads =
-        vec!["XRANGE {t}stream - +", "XPENDING {t}stream g", "XINFO GROUPS {t}stream", "GET {t}text", "HLEN {t}hash"];
-    reads.extend(["XREADGROUP GROUP g one STREAMS {t}stream 0", "HMGET {t}hash f0 f7 f19 f199"]);
-    move_under_load(&fill, draw, &reads);
+    let reads = "XRANGE {t}stream - +; XPENDING {t}stream g; XINFO GROUPS {t}stream; GET {t}text; HLEN {t}hash; \
+                 XREADGROUP GROUP g one STREAMS {t}stream 0; HMGET {t}hash f0 f7 f19 f199 total; ZRANGE {t}zset 0 -1 WITHSCORES";
+    move_under_load(&fill, draw, reads, 4);
 }
 
 #[test]

@@ -1,10 +1,15 @@
-//! Tests redis-py and ioredis in cluster mode: they go on writing while slots move to another node and back, and after
-//! a primary is killed. `cluster_clients` tests redis-rs.
+//! Tests redis-py, ioredis and redis-rs in cluster mode: they go on while slots move, and after a primary is killed.
 //!
 //! If a library is not installed, it is left out with a message. `cargo xtask peers` installs them.
 
+use std::time::{Duration, Instant};
+
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{Hosts, Server, await_that};
+use quorate_interop::{Hosts, Make, Server, await_that};
+use redis::Commands;
+use redis::cluster::ClusterClient;
+
+use crate::cluster::{form, redis_cli, reshard};
 
 /// Waits until these nodes have got `more` calls of each command.
 fn await_calls(nodes: &[&Server], commands: &[&str], more: u64) {
@@ -38,4 +43,47 @@ fn redis_py_and_ioredis_ride_through_slots_that_move_and_a_failover() {
     for writer in writers {
         writer.end();
     }
+}
+
+#[test]
+fn redis_rs_rides_through_a_failover_and_through_slots_that_move() {
+    let Some(mut nodes) = form(&[Make::Ours; 6], &["--network-threads", "1"]) else { return };
+    let urls: Vec<String> = nodes.running().map(|node| format!("redis://{}/", node.address())).collect();
+    let limit = Duration::from_secs(2);
+    let client = ClusterClient::builder(urls).connection_timeout(limit).response_timeout(limit).retries(3);
+    let client = client.build().unwrap();
+    let mut connection = client.get_connection().unwrap();
+    let keys: Vec<String> = (0..200).map(|number| format!("key:{number}")).collect();
+    for key in &keys {
+        let _: () = connection.set(key, key).unwrap();
+    }
+    let _: () = connection.set("{a}1", "one").unwrap();
+    let both: Vec<Option<String>> = redis::cmd("MGET").arg("{a}1").arg("{a}2").query(&mut connection).unwrap();
+    assert_eq!(both, [Some("one".to_owned()), None]);
+
+    let line = reshard(nodes.node(0), nodes.node(1), 500);
+    let moving = std::thread::spawn(move || redis_cli(&line));
+    while !moving.is_finished() {
+        for key in &keys {
+            assert_eq!(&connection.get::<_, String>(key).unwrap(), key);
+            let _: () = connection.set(key, key).unwrap();
+        }
+    }
+    moving.join().unwrap().must();
+
+    nodes.kill(1);
+    let killed = Instant::now();
+    for key in &keys {
+        await_that("the key can be read", || {
+            let value = connection.get::<_, Option<String>>(key);
+            // A connection of redis-rs keeps trying the node that it knows, so its user has to open a new one.
+            if value.is_err()
+                && let Ok(fresh) = client.get_connection()
+            {
+                connection = fresh;
+            }
+            value.map(|value| assert_eq!(value.as_ref(), Some(key))).is_ok()
+        });
+    }
+    println!("all keys were read again {:?} after the kill", killed.elapsed());
 }

@@ -1,36 +1,36 @@
-//! Tests CLUSTER MIGRATESLOTS: slots move with all their keys while clients go on.
+//! Tests the commands on whole slots. With CLUSTER MIGRATESLOTS, slots move with all their keys while clients go on.
 
-use quorate_interop::cluster::{Router, ask_owner, keys_in};
+use quorate_interop::cluster::keys_in;
 use quorate_interop::specimens::Specimens;
-use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_data, await_that, fields, items};
+use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, cluster, fields, items, side_by_side};
 
 /// The states of its migrations, the newest first.
 fn states(node: &Server) -> Vec<String> {
     node.migrations().into_iter().map(|fields| fields["state"].clone()).collect()
 }
 
-/// Eight tags whose slots move, and one of each shard that stays.
-fn tags() -> Vec<String> {
-    let staying = [5001..5461, 5461..10922, 10922..16384].into_iter().filter_map(|slots| keys_in(slots).next());
-    keys_in(0..5001).take(8).chain(staying).map(|tag| format!("{{{tag}}}")).collect()
-}
-
-/// Values of this size are sent in pieces.
+/// Eight tags have slots that move, and one of each shard stays. Values of this size are sent in pieces.
 fn fill(cluster: &Hosts) -> Specimens {
-    Specimens::write(&[cluster.node(0).address()], Make::Ours, &tags(), 3000)
+    let staying = [5001..5461, 5461..10922, 10922..16384].into_iter().filter_map(|slots| keys_in(slots).next());
+    let tags = Vec::from_iter(keys_in(0..5001).take(8).chain(staying).map(|tag| format!("{{{tag}}}")));
+    Specimens::write(&[cluster.node(0).address()], Make::Ours, &tags, 3000)
 }
 
 fn migrate(cluster: &Hosts, from: usize, to: usize) {
     cluster.node(from).migrate_slots(0, 5000, cluster.node(to));
 }
 
-fn await_state(cluster: &Hosts, index: usize, state: &str) {
-    const ENDS: [&str; 3] = ["success", "failed", "cancelled"];
-    await_that(&format!("node {index} says {state}"), || {
-        let Some(newest) = cluster.node(index).migrations().into_iter().next() else { return false };
-        assert!(newest["state"] == state || !ENDS.contains(&&*newest["state"]), "not {state}: {newest:?}");
-        newest["state"] == state
-    });
+/// Whether its newest migration is in this state. It must not have ended in another one.
+pub(super) fn has_reached(node: &Server, state: &str) -> bool {
+    let Some(newest) = node.migrations().into_iter().next() else { return false };
+    let has_ended = ["success", "failed", "cancelled"].contains(&&*newest["state"]);
+    assert!(newest["state"] == state || !has_ended, "not {state}: {newest:?}");
+    newest["state"] == state
+}
+
+#[track_caller]
+pub(super) fn await_state(node: &Server, state: &str) {
+    await_that(&format!("port {} says {state}", node.port()), || has_reached(node, state));
 }
 
 /// These are the requests of `redis-cli --cluster reshard` since Redis 8.10.
@@ -39,11 +39,10 @@ fn the_target_can_ask_for_slots_as_in_redis() {
     let cluster = Hosts::form(3, 0, &[]);
     let before = fill(&cluster);
     let target = cluster.node(1);
-    assert_eq!(target.ask("CLUSTER MIGRATION IMPORT 0 1 16000 16001"), "ERR slots belong to different source nodes");
-    assert_eq!(
-        target.ask("CLUSTER MIGRATION IMPORT 6000 6000"),
-        "ERR this node is already the owner of the slot range"
-    );
+    target.connect().converse(&[
+        ("CLUSTER MIGRATION IMPORT 0 1 16000 16001", "ERR slots belong to different source nodes"),
+        ("CLUSTER MIGRATION IMPORT 6000 6000", "ERR this node is already the owner of the slot range"),
+    ]);
     let status = |node: &Server, id: &str| {
         let tasks = node.connect().reply(&format!("CLUSTER MIGRATION STATUS ID {id}"));
         items(&tasks).first().map(fields)
@@ -78,15 +77,12 @@ fn what_slots_hold_goes_with_them_and_nothing_stays() {
     let cluster = Hosts::form(3, 1, &[]);
     let before = fill(&cluster);
     migrate(&cluster, 0, 1);
-    await_state(&cluster, 0, "success");
-    await_state(&cluster, 1, "success");
+    await_state(&cluster[0], "success");
+    await_state(&cluster[1], "success");
     before.require_at(&[cluster.node(0).address()]);
     let counts = Vec::from_iter((0..=5000).map(|slot| format!("CLUSTER COUNTKEYSINSLOT {slot}"))).join("; ");
-    for index in [0, 3] {
-        await_data("the source has deleted the keys", || {
-            cluster.node(index).ask(&counts).split("; ").all(|it| it == "0")
-        });
-    }
+    let is_empty = |index: usize| cluster.node(index).ask(&counts).split("; ").all(|it| it == "0");
+    await_data("the source and its replica have deleted the keys", || is_empty(0) && is_empty(3));
     let size = |index: usize| cluster.node(index).ask("DBSIZE");
     await_data("the replica has the keys", || size(1) == size(4) && size(1) != "0");
     let to = cluster.id(0);
@@ -97,47 +93,6 @@ fn what_slots_hold_goes_with_them_and_nothing_stays() {
     // valkey-cli finds its migration by the text of the ranges.
     assert!(cluster.node(1).migrations().iter().any(|fields| fields["slot_ranges"] == "0-100 200-200 202-2000"));
     before.require_at(&[cluster.node(0).address()]);
-}
-
-/// Changes the keys with this tag, and returns the number of its rounds.
-fn write(mut router: Router, tag: &str, traffic: &Traffic) -> u32 {
-    let writes = [
-        "INCR @counter",
-        "RPUSH @queue #",
-        "HINCRBY @hash3000 total 1",
-        "ZINCRBY @zset3000 1 total",
-        "HSET @hash3000 field:# #",
-    ];
-    let mut round = 0;
-    while traffic.goes_on() {
-        for request in writes.map(|write| write.replace('@', tag).replace('#', &round.to_string())) {
-            let reply = ask_owner(&mut router, &request);
-            assert!(reply.parse::<u32>().is_ok(), "{request}: {reply}");
-        }
-        round += 1;
-    }
-    round
-}
-
-#[test]
-fn writers_go_on_while_slots_move_and_lose_nothing() {
-    let cluster = Hosts::form(3, 1, &[]);
-    fill(&cluster);
-    let tags = tags();
-    let writer = |number: usize, traffic: &Traffic| write(cluster.router(0), &tags[number], traffic);
-    let rounds = Traffic::during(tags.len(), writer, |_| {
-        for (from, to) in [(0, 1), (1, 2), (2, 0)] {
-            migrate(&cluster, from, to);
-            await_state(&cluster, from, "success");
-        }
-    });
-    let mut router = cluster.router(0);
-    for (tag, rounds) in tags.iter().zip(rounds) {
-        let reads = ["GET @counter", "LLEN @queue", "HGET @hash3000 total", "ZSCORE @zset3000 total", "HLEN @hash3000"];
-        let found = reads.map(|read| ask_owner(&mut router, &read.replace('@', tag)));
-        assert_eq!(found, [rounds, rounds, rounds, rounds, rounds.max(3000) + 1].map(|it| it.to_string()), "tag {tag}");
-        assert!(rounds > 0);
-    }
 }
 
 #[test]
@@ -190,18 +145,8 @@ fn dies(victim: usize, at: &str) {
 }
 
 #[test]
-fn the_source_may_die_and_its_replica_has_everything() {
-    dies(0, "snapshotting");
-}
-
-#[test]
-fn the_target_may_die_over_a_snapshot_and_nothing_has_happened() {
-    dies(1, "snapshotting");
-}
-
-#[test]
-fn the_target_may_die_when_it_may_take_over_and_its_replica_has_everything() {
-    dies(1, "failover-granted");
+fn the_source_or_the_target_may_die_and_each_key_still_exists_once() {
+    side_by_side([(0, "snapshotting"), (1, "snapshotting"), (1, "failover-granted")], |(victim, at)| dies(victim, at));
 }
 
 #[test]
@@ -213,8 +158,8 @@ fn what_is_called_off_leaves_nothing_behind() {
     let answer = cluster.node(0).ask("CLUSTER CANCELSLOTMIGRATIONS");
     // The migration may have ended before this.
     if answer == "OK" {
-        await_state(&cluster, 0, "cancelled");
-        await_state(&cluster, 1, "failed");
+        await_state(&cluster[0], "cancelled");
+        await_state(&cluster[1], "failed");
         await_data("the target deleted the keys", || cluster.node(1).key_count() == own);
     } else {
         assert_eq!(answer, "ERR No migrations ongoing");
@@ -244,4 +189,36 @@ fn slots_tell_what_they_hold_and_cost_and_links_what_waits_on_them() {
     // A node sends through the links that it has opened, and each of these has a buffer.
     let links = Vec::from_iter(items(&cluster.node(0).connect().reply("CLUSTER LINKS")).iter().map(fields));
     assert!(links.iter().filter(|link| link["send-buffer-allocated"] != "0").count() >= 2, "{links:?}");
+}
+
+#[test]
+fn a_flushed_slot_is_empty_here_and_at_replicas() {
+    let cluster = Hosts::form(1, 1, &[]);
+    let mut primary = cluster.node(0).connect();
+    let mut replica = cluster.node(1).connect();
+    for option in ["", " ASYNC", " SYNC"] {
+        primary.ask("SET a 1; SADD {a}b x y; SET b 1");
+        primary.order(&format!("CLUSTER FLUSHSLOT 15495{option}"));
+        assert_eq!(primary.ask("DBSIZE"), "1", "{option}");
+        primary.order("SET b 2");
+        assert_eq!(primary.ask("WAIT 1 30000"), "1");
+        assert_eq!(replica.ask("DBSIZE"), "1", "{option}");
+    }
+}
+
+#[test]
+fn the_replies_to_flushslot_are_those_of_valkey() {
+    let too_many = "ERR unknown subcommand or wrong number of arguments for 'flushslot'. Try CLUSTER HELP.";
+    for node in [Make::Ours, Make::Valkey].into_iter().filter_map(cluster::node) {
+        node.connect().converse(&[
+            ("cluster flushslot 1", "OK"),
+            ("cluster flushslot 1 async", "OK"),
+            ("cluster flushslot x", "ERR Invalid or out of range slot"),
+            ("cluster flushslot 16384", "ERR Invalid or out of range slot"),
+            ("cluster flushslot 1 later", "ERR syntax error"),
+            ("cluster flushslot", "ERR wrong number of arguments for 'cluster|flushslot' command"),
+            ("cluster flushslot 1 sync x", too_many),
+        ]);
+    }
+    assert_eq!(Server::start(&[]).ask("cluster flushslot 1"), "ERR This instance has cluster support disabled");
 }

@@ -8,7 +8,7 @@ use quorate_interop::cluster::{addresses, keys_in, lone, start_all};
 use quorate_interop::{Make, Process, Ran, Server, Talk, Traffic, await_data, await_that, cluster, quorate, tool};
 use serde_json::Value;
 
-use crate::cluster::QUICK_GOSSIP;
+use super::{QUICK_GOSSIP, order_all};
 
 const KEYS: usize = 500;
 
@@ -54,10 +54,7 @@ fn nodes_come_and_go_by_one_command_each_and_leave_the_cluster_balanced() {
     assert_eq!(all.iter().sum::<usize>(), 16384);
     assert!(all.len() == 3 && all[2] - all[0] <= 2, "{all:?}");
     assert_all_there(&nodes);
-    assert_eq!(
-        [nodes[6].cluster_info("cluster_known_nodes"), nodes[6].cluster_info("cluster_slots_assigned")],
-        ["1", "0"]
-    );
+    assert_eq!(["cluster_known_nodes", "cluster_slots_assigned"].map(|name| nodes[6].cluster_info(name)), ["1", "0"]);
 }
 
 fn a_dry_run_shows_and_changes_nothing(nodes: &[Server]) {
@@ -80,14 +77,11 @@ fn what_slots_weigh_is_shared_out_as_their_number_is() {
     run(&nodes, "rebalance @0 --by keys --dry-run").require(0, ">>> Shares of the keys:");
     assert!(counts().max() > Some(400));
     run(&nodes, "rebalance @0 --by keys --yes").must();
-    await_data("each has a third of the keys", || {
-        counts().sum::<usize>() == 800 && counts().all(|count| count.abs_diff(266) <= 8)
-    });
+    let is_even = || counts().all(|count| count.abs_diff(266) <= 8);
+    await_data("each has a third of the keys", || counts().sum::<usize>() == 800 && is_even());
     assert_all_there(&nodes);
     run(&nodes, "rebalance @0 --by load --yes").require_refusal("cluster-slot-stats-enabled yes");
-    for node in &nodes {
-        node.order("CONFIG SET cluster-slot-stats-enabled yes");
-    }
+    order_all(nodes.iter(), "CONFIG SET cluster-slot-stats-enabled yes");
     let reader = |_, traffic: &Traffic| {
         let mut client = nodes[0].connect();
         let hot = std::iter::repeat_n(&keys[0], 100);
@@ -161,9 +155,7 @@ fn what_was_broken_off_is_finished_and_what_nobody_has_is_given_to_somebody(node
     // Slot 0 is moving, slot 1 is marked on one side only, and slot 2 has no owner.
     nodes[0].open_slot(0, &nodes[1]);
     nodes[0].order(&format!("CLUSTER SETSLOT 1 MIGRATING {}", nodes[1].id()));
-    for node in nodes {
-        node.order("CLUSTER DELSLOTS 2");
-    }
+    order_all(nodes.iter(), "CLUSTER DELSLOTS 2");
     assert!(!run(nodes, "check @0").is_ok());
     run(nodes, "fix @0 --yes").must();
     await_that("all nodes agree", || run(nodes, "check @0").is_ok());
@@ -231,9 +223,7 @@ fn the_server_that_gives_its_keys_does_not_get_the_password_of_the_cluster() {
 #[test]
 fn a_dead_replica_is_deleted_before_redis_suspects_it() {
     let Some(mut nodes) = form(&[Redis; 6], 1) else { return };
-    for node in &nodes {
-        node.order("CONFIG SET cluster-node-timeout 600000");
-    }
+    order_all(nodes.iter(), "CONFIG SET cluster-node-timeout 600000");
     let id = nodes.remove(nodes.iter().rposition(|node| !node.is_primary()).unwrap()).id();
     let told = run(&nodes, "call --dry-run @0 CONFIG SET maxmemory 123456789");
     assert!(told.is_ok() && told.errors.contains("not sent: "), "{told}");

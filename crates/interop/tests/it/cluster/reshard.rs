@@ -2,7 +2,10 @@
 //! another one just before its primary fails. No key may be lost, and every slot must be served.
 
 use quorate_interop::cluster::{form, keys_in};
+use quorate_interop::harness::fault::Fault;
 use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, shown, side_by_side};
+
+use super::{line_of, order_all};
 
 /// The slot of `{b}`, which the first of three primaries owns.
 const SLOT: u16 = 3300;
@@ -39,16 +42,12 @@ fn find_all(cluster: &Hosts) {
     }
 }
 
+/// Only the two nodes of a move report it, so the nodes don't agree in full.
 fn await_failover(cluster: &Hosts, replica: usize) {
-    // Only the two nodes of a move report it, so the nodes don't agree in full.
-    await_that("the replica leads, and all nodes know it", || {
-        let id = cluster.id(replica);
-        let knows = |node: &Server| {
-            let nodes = node.ask("CLUSTER NODES");
-            let line = nodes.lines().find(|line| line.starts_with(&id)).unwrap_or_default();
-            line.contains("master") && line.contains('-') && node.is_cluster_ok()
-        };
-        cluster.node(replica).is_primary() && cluster.running().all(knows)
+    cluster.node(replica).await_info("role", "master");
+    cluster.await_all("all nodes know that the replica leads", |node| {
+        let line = line_of(node, &cluster.id(replica));
+        line.contains("master") && line.contains('-') && node.is_cluster_ok()
     });
 }
 
@@ -77,9 +76,7 @@ fn a_restart_keeps_keys_that_have_moved_although_their_move_was_called_off() {
     begin_to_move(&cluster);
     let has_migration = || cluster.node(1).read("nodes.conf").contains("-<-");
     await_that("nodes.conf has the migration", has_migration);
-    for node in cluster.running() {
-        node.order(&format!("CLUSTER SETSLOT {SLOT} STABLE"));
-    }
+    order_all(cluster.running(), &format!("CLUSTER SETSLOT {SLOT} STABLE"));
     await_that("nodes.conf has no migration", || !has_migration());
     cluster.start(1);
     cluster.node(1).await_log("It keeps the keys");
@@ -109,24 +106,19 @@ fn a_slot_goes_to_a_node_with_a_lower_epoch_when_both_are_told() {
     let before = count_heard();
     await_that("the nodes have exchanged messages", || count_heard() >= before + 3);
     cluster.node(1).order(&format!("CLUSTER SETSLOT {slot} NODE {}", cluster.id(0)));
-    cluster.await_all("all know the new owner", |node| {
-        let nodes = node.ask("CLUSTER NODES");
-        let line = nodes.lines().find(|line| line.starts_with(&cluster.id(0))).unwrap().to_owned();
-        line.split(' ').any(|word| word == slot.to_string())
-    });
+    let knows = |node: &Server| line_of(node, &cluster.id(0)).split(' ').any(|word| word == slot.to_string());
+    cluster.await_all("all know the new owner", knows);
 }
 
 /// A shard with many writes joins one with few, whose primary fails before the new replicas have synced. Their offsets
 /// are greater, but they belong to other data.
-fn merge_and_fail(fail: impl Fn(&mut Server)) {
+fn merge_and_fail(fault: Fault) {
     let mut nodes = form(Make::Ours, ["0 5460", "5461 10922", "10923 16382", "16383 16383"]).unwrap();
     let few = "{b}few";
     let many = keys_in(16383..16384).next().unwrap();
     nodes[0].order(&format!("SET {few} 1"));
     nodes[3].connect().fill(100, (0..2000).map(|number| format!("SET {many} {number}")));
-    for node in &nodes {
-        node.order("CONFIG SET cluster-replica-validity-factor 0");
-    }
+    order_all(&nodes, "CONFIG SET cluster-replica-validity-factor 0");
     // No replica gets a full sync during the test.
     nodes[0].order("CONFIG SET repl-diskless-sync-delay 600");
     nodes[3].open_slot(16383, &nodes[0]);
@@ -137,7 +129,7 @@ fn merge_and_fail(fail: impl Fn(&mut Server)) {
         nodes[node].await_info("master_port", &nodes[0].port().to_string());
     }
     await_data("the replica has the key", || nodes[4].ask("DBSIZE") == "2");
-    fail(&mut nodes[0]);
+    nodes.cause(&fault);
     let known = Vec::from_iter(&nodes[1..]);
     await_that("a replica leads the first shard", || known.iter().filter(|node| node.is_primary()).count() == 3);
     assert!(nodes[4].is_primary(), "a replica without the shard's data took over");
@@ -151,11 +143,6 @@ fn merge_and_fail(fail: impl Fn(&mut Server)) {
 }
 
 #[test]
-fn a_replica_with_another_shards_data_does_not_take_over_from_a_primary_that_dies() {
-    merge_and_fail(Server::kill);
-}
-
-#[test]
-fn a_replica_with_another_shards_data_does_not_take_over_from_a_primary_that_stands_still() {
-    merge_and_fail(|primary| primary.signal("-STOP"));
+fn a_replica_with_another_shards_data_does_not_take_over_from_a_primary_that_dies_or_stands_still() {
+    side_by_side([Fault::Kill(0), Fault::Pause(0)], merge_and_fail);
 }

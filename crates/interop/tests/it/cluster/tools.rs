@@ -4,15 +4,11 @@ use quorate_interop::cluster::{lone, slot, start_all};
 use quorate_interop::peers::has_program;
 use quorate_interop::{Hosts, Make, Server, await_that};
 
-use crate::cluster::{await_clean_check, redis_cli, reshard};
-
-const KEYS: usize = 200;
+use super::{KEYS, await_clean_check, filled, order_all, redis_cli, reshard};
 
 /// Three primaries with keys. `None` without redis-cli.
-fn filled(replicas: usize) -> Option<Hosts> {
-    let cluster = has_program("redis-cli").then(|| Hosts::form(3, replicas, &[]))?;
-    cluster.node(0).write_keys(KEYS);
-    Some(cluster)
+fn form(replicas: usize) -> Option<Hosts> {
+    has_program("redis-cli").then(|| filled(Hosts::form(3, replicas, &[])))
 }
 
 fn join(cluster: &mut Hosts) -> usize {
@@ -34,9 +30,7 @@ fn a_node_that_gossip_has_removed_can_be_forgotten_again(cluster: &mut Hosts) {
     let id = cluster.id(spare);
     cluster.node(0).order(&format!("CLUSTER FORGET {id}"));
     await_that("gossip removes the node elsewhere", || (1..3).all(|index| !knows(cluster.node(index), &id)));
-    for index in 0..3 {
-        cluster.node(index).order(&format!("CLUSTER FORGET {id}"));
-    }
+    order_all(&cluster[..3], &format!("CLUSTER FORGET {id}"));
     let unknown = "0123456789012345678901234567890123456789";
     let answer = cluster.node(0).ask(&format!("CLUSTER FORGET {unknown}"));
     assert_eq!(answer, format!("ERR Unknown node {unknown}"));
@@ -44,7 +38,7 @@ fn a_node_that_gossip_has_removed_can_be_forgotten_again(cluster: &mut Hosts) {
 
 #[test]
 fn redis_cli_removes_nodes_without_and_with_replicas() {
-    let Some(mut cluster) = filled(1) else { return };
+    let Some(mut cluster) = form(1) else { return };
     for with_replica in [false, true, false] {
         let spare = join(&mut cluster);
         let id = cluster.id(spare);
@@ -64,7 +58,7 @@ fn redis_cli_removes_nodes_without_and_with_replicas() {
 
 #[test]
 fn redis_cli_moves_the_last_slots_of_a_node_away() {
-    let Some(cluster) = filled(1) else { return };
+    let Some(cluster) = form(1) else { return };
     // Each slot takes redis-cli a write of every nodes.conf, so it gets only the last 160.
     cluster.node(2).migrate_slots(10922, 16223, cluster.node(1));
     cluster.await_all("most slots have moved", |node| node.ask("CLUSTER NODES").contains(" 16224-16383"));
@@ -77,15 +71,13 @@ fn redis_cli_moves_the_last_slots_of_a_node_away() {
 
 #[test]
 fn redis_cli_finishes_what_was_broken_off() {
-    let Some(cluster) = filled(0) else { return };
+    let Some(cluster) = form(0) else { return };
     // One slot with keys is moving, one is marked on one side only, and one has no owner.
     let used = Vec::from_iter((0..KEYS).map(|number| slot(format!("key:{number}").as_bytes())));
     cluster.node(0).open_slot(*used.iter().find(|slot| **slot < 5000).unwrap(), cluster.node(1));
     let empty: Vec<u16> = (0..5000).filter(|slot| !used.contains(slot)).collect();
     cluster.node(0).order(&format!("CLUSTER SETSLOT {} MIGRATING {}", empty[0], cluster.id(1)));
-    for node in cluster.running() {
-        node.order(&format!("CLUSTER DELSLOTS {}", empty[1]));
-    }
+    order_all(&cluster, &format!("CLUSTER DELSLOTS {}", empty[1]));
     // As with Redis nodes, keys can't move before every slot is served again, so this takes more than one call.
     let entry = cluster.node(0).address();
     await_that("redis-cli finds nothing wrong", || {
@@ -103,11 +95,9 @@ fn errors_that_tools_compare_are_those_of_redis() {
         assert_eq!(source.ask("CLUSTER INFO"), "ERR This instance has cluster support disabled");
         assert!(source.ask("DEBUG DIGEST-VALUE k").starts_with("ERR DEBUG command not allowed."));
         for target in Server::each(&BOTH, &[]) {
-            for server in &[&source, &target] {
-                server.order("SET k v");
-            }
-            let text =
-                source.ask_words(&["MIGRATE", "127.0.0.1", &target.port().to_string(), "", "0", "5000", "KEYS", "k"]);
+            order_all([&source, &target], "SET k v");
+            let port = target.port().to_string();
+            let text = source.ask_words(&["MIGRATE", "127.0.0.1", &port, "", "0", "5000", "KEYS", "k"]);
             assert_eq!(text, "ERR Target instance replied with error: BUSYKEY Target key name already exists.");
         }
     }
