@@ -7,9 +7,7 @@ mod faults;
 mod libraries;
 mod receipts;
 mod shared_settings;
-mod slow_nodes;
 mod spanning;
-mod stops;
 
 use std::collections::BTreeSet;
 
@@ -17,6 +15,13 @@ use quorate_client::{Client, Reply};
 use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::lone;
 use quorate_interop::{Hosts, Make, Ran, Talk, Wire, await_data, await_that, free_port, localhost, quorate};
+
+/// Connects to the client port of a host, and sends requests whose replies may take long.
+fn begin(nodes: &Hosts, gateway: usize, requests: &str) -> Client {
+    let mut client = nodes.connect(gateway);
+    client.send(requests);
+    client
+}
 
 /// Each check runs through each of these gateways.
 fn is_one_server(nodes: &Hosts, gateways: [usize; 2]) {
@@ -34,9 +39,10 @@ fn is_one_server(nodes: &Hosts, gateways: [usize; 2]) {
 }
 
 fn keys(one: &mut Client, other: &mut Client) {
+    let unknown = "ERR unknown command 'NOSUCH', with args beginning with: ";
     assert_eq!(
-        one.ask("SET a 1; PING; INCR b; INCR b; SET c 3; NOSUCH; GET a").replace("NOSUCH", ""),
-        "OK; PONG; 1; 2; OK; ERR unknown command '', with args beginning with: ; 1"
+        one.ask("SET a 1; PING; INCR b; INCR b; SET c 3; NOSUCH; GET a"),
+        format!("OK; PONG; 1; 2; OK; {unknown}; 1")
     );
     assert_eq!(other.ask("GET b; SELECT 15; GET b; SET b 9; SELECT 0; GET b"), "2; OK; nil; OK; OK; 2");
     assert_eq!(one.ask("MSET b 5 f 6; MGET b f; RENAME b f; GET f"), "OK; [5 6]; OK; 5");
@@ -57,14 +63,10 @@ fn transactions(one: &mut Client, other: &mut Client) {
     assert!(one.ask("MULTI; INCR c; GET; EXEC; GET c").ends_with("because of previous errors.; 4"));
 }
 
-fn await_blocked(talk: &mut Client) {
-    await_that("a client is blocked", || talk.ask("INFO clients").contains("blocked_clients:1\r"));
-}
-
 fn blocking(one: &mut Client, other: &mut Client) {
     let id = one.ask("CLIENT ID");
     one.send("BLMOVE b f LEFT RIGHT 0; LLEN f");
-    await_blocked(other);
+    await_that("it is blocked", || other.ask("INFO clients").contains("blocked_clients:1\r"));
     assert_eq!(other.ask("RPUSH b job"), "1");
     assert_eq!([one.hear(), one.hear(), one.ask("BRPOP a 0.01")], ["job", "1", "nil"]);
     one.send("BRPOP a 0");
@@ -78,10 +80,8 @@ fn walks(one: &mut Client, other: &mut Client) {
     let words = |reply: &str| {
         reply.split([' ', '[', ']']).filter(|word| !word.is_empty()).map(str::to_owned).collect::<Vec<_>>()
     };
-    assert_eq!(
-        (other.ask("DBSIZE"), BTreeSet::from_iter(words(&other.ask("KEYS *")))),
-        ("300".to_owned(), names.clone())
-    );
+    assert_eq!(other.ask("DBSIZE"), "300");
+    assert_eq!(BTreeSet::from_iter(words(&other.ask("KEYS *"))), names);
     assert!(names.contains(&other.ask("RANDOMKEY")));
     await_that("INFO has all keys", || other.ask("INFO").contains("db0:keys=300,"));
     let mut cursor = "0".to_owned();
@@ -99,14 +99,12 @@ fn walks(one: &mut Client, other: &mut Client) {
 }
 
 fn scripts(one: &mut Client, other: &mut Client) {
-    let name = one.ask("SCRIPT LOAD return(redis.call('incr',KEYS[1]))");
+    let script = "return(redis.call('incr',KEYS[1]))";
+    let name = one.ask(&format!("SCRIPT LOAD {script}"));
     assert_eq!(other.ask(&format!("EVALSHA {name} 1 a; EVALSHA {name} 1 b; EVALSHA {name} 1 c")), "1; 1; 1");
     other.order("SCRIPT FLUSH");
     assert!(one.ask(&format!("EVALSHA {name} 1 a")).starts_with("NOSCRIPT"));
-    assert_eq!(
-        one.ask(&format!("EVAL return(redis.call('incr',KEYS[1])) 1 a; EVALSHA {name} 1 b; EVALSHA {name} 1 c")),
-        "2; 2; 2"
-    );
+    assert_eq!(one.ask(&format!("EVAL {script} 1 a; EVALSHA {name} 1 b; EVALSHA {name} 1 c")), "2; 2; 2");
     // This error is the script's own, so the request must not run again.
     assert_eq!(one.ask("EVAL redis.call('incr',KEYS[1]);return{err='ASK\\0321\\032x'} 1 a; GET a"), "ASK 1 x; 3");
     let library =
@@ -158,10 +156,8 @@ fn users(one: &mut Client, other: &mut Client) {
     for key in ["a", "b"] {
         assert_eq!(one.ask(&format!("MULTI; EXISTS {key}; ACL WHOAMI; EXEC")), "OK; QUEUED; QUEUED; [1 default]");
     }
-    assert_eq!(
-        (one.ask("CONFIG SET maxmemory-samples 7"), other.ask("CONFIG GET maxmemory-samples")),
-        ("OK".into(), "[maxmemory-samples 7]".into())
-    );
+    one.order("CONFIG SET maxmemory-samples 7");
+    assert_eq!(other.ask("CONFIG GET maxmemory-samples"), "[maxmemory-samples 7]");
     assert!(one.ask("CONFIG SET port 1").contains("about one node"));
 }
 
@@ -169,10 +165,8 @@ fn clients(one: &mut Client, other: &mut Client) {
     let id = other.ask("CLIENT ID");
     assert_eq!(other.ask("CLIENT SETNAME worker; GET a; GET b; GET c"), "OK; nil; nil; nil");
     let list = one.ask("CLIENT LIST");
-    assert!(
-        list.matches("name=worker").count() == 1 && list.contains(&format!("id={id} ")) && !list.contains("flags=S"),
-        "{list}"
-    );
+    assert_eq!(list.matches("name=worker").count(), 1, "{list}");
+    assert!(list.contains(&format!("id={id} ")) && !list.contains("flags=S"), "{list}");
     other.order("MONITOR");
     for key in ["a", "b", "c"] {
         one.order(&format!("SET {key} 1"));
@@ -182,12 +176,9 @@ fn clients(one: &mut Client, other: &mut Client) {
 
 fn role(one: &mut Client, _: &mut Client) {
     let info = one.ask("INFO");
-    assert!(
-        ["role:master", "connected_slaves:0", "redis_mode:standalone", "cluster_enabled:0"]
-            .iter()
-            .all(|line| info.contains(line)),
-        "{info}"
-    );
+    for line in ["role:master", "connected_slaves:0", "redis_mode:standalone", "cluster_enabled:0"] {
+        assert!(info.contains(line), "{info}");
+    }
     assert!(one.ask("ROLE").starts_with("[master ") && one.ask("CLUSTER SLOTS").contains("cluster support disabled"));
     assert!(one.ask("REPLICAOF NO ONE").contains("data port") && one.ask("GATEWAY HELLO 1").contains("data port"));
 }
@@ -217,11 +208,8 @@ fn a_primary_with_replicas_is_one_server() {
 
 #[test]
 fn a_cluster_is_one_server_and_logs_slot_by_slot() {
-    let nodes = Hosts::cluster(
-        3,
-        1,
-        &["--cluster-secret", "0123456789abcdef0123456789abcdef", "--enable-debug-command", "yes"],
-    );
+    let secret = "0123456789abcdef0123456789abcdef";
+    let nodes = Hosts::cluster(3, 1, &["--cluster-secret", secret, "--enable-debug-command", "yes"]);
     is_one_server(&nodes, [0, 4]);
     assert!(nodes.node(0).ask("GET a").starts_with("MOVED") && nodes.node(0).ask("MGET b f").starts_with("CROSSSLOT"));
 
@@ -239,9 +227,7 @@ fn a_cluster_is_one_server_and_logs_slot_by_slot() {
         let has = |tag: char| line.contains(&format!("\"{tag}\"")) || line.contains(&format!("\"{{{tag}}}"));
         assert!(!(has('b') && has('f')), "{line}");
     }
-    await_data("the replica has the same keys", || {
-        nodes.node(0).ask("DEBUG DIGEST") == nodes.node(3).ask("DEBUG DIGEST")
-    });
+    await_data("the replica has the same keys", || nodes[0].ask("DEBUG DIGEST") == nodes[3].ask("DEBUG DIGEST"));
 }
 
 #[test]

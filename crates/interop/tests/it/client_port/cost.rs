@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use quorate_interop::idle::cpu;
 use quorate_interop::libraries::{ALL, Rounds};
-use quorate_interop::{Hosts, Server, Talk, await_that, is_measurement, median, size};
+use quorate_interop::{Hosts, Ran, Server, Talk, await_that, is_measurement, median, size};
 
 const ONE_THREAD: [&str; 2] = ["--network-threads", "1"];
 
@@ -24,9 +24,7 @@ fn cost_of_get(nodes: &Hosts, port: u16, key: &str, pipeline: usize) -> f64 {
 fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_one() {
     let nodes = Hosts::cluster(3, 0, &[&ONE_THREAD[..], &["--plain-pipeline-order", "key"]].concat());
     for node in 0..3 {
-        let pinned =
-            Command::new("taskset").args(["-a", "-p", "-c", "0", &nodes.node(node).pid().to_string()]).output();
-        assert!(pinned.unwrap().status.success());
+        Ran::of(Command::new("taskset").args(["-a", "-p", "-c", "0", &nodes[node].pid().to_string()])).must();
     }
     let normal = nodes.node(0).port();
     let plain = nodes.plain_ports[0];
@@ -122,9 +120,8 @@ fn clients_of_a_shard_that_hangs_take_a_bounded_part_of_the_memory() {
     };
     let (clients, sent): (Vec<_>, Vec<_>) = (0..count).map(connect).unzip();
     let read = || (0..2).map(|node| nodes.figure(node, "total_net_input_bytes")).sum::<u64>();
-    await_that("the gateways have read all that they may", || {
-        read() >= sent.iter().map(|sent| (*sent as u64).min(64 << 10)).sum()
-    });
+    let least: u64 = sent.iter().map(|sent| (*sent as u64).min(64 << 10)).sum();
+    await_that("the gateways have read all that they may", || read() >= least);
     assert_eq!(nodes.connect(0).ask("MGET k{b} k{c}"), "[2 3]");
     if is_measurement() {
         // When requests give up, the gateways read further ones, and open their links again.

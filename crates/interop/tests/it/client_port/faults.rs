@@ -1,8 +1,12 @@
-//! Tests the client port while primaries change, hang and die, and while slots move.
+//! Tests the client port while nodes are slow, stop, hang and die, while primaries change, and while slots move.
 
 use std::time::Duration;
 
+use quorate_client::{Client, Reply};
 use quorate_interop::{Hosts, Talk, Traffic, await_that};
+
+use super::begin;
+use crate::cluster::order_all;
 
 /// A reply that was wrongly sent comes within this time.
 const A_MOMENT: Duration = Duration::from_millis(150);
@@ -27,9 +31,9 @@ fn count_during(nodes: &Hosts, gateway: usize, keys: &[&str], work: impl FnOnce(
 #[test]
 fn requests_follow_a_handover_and_blocked_clients_stay_blocked() {
     let nodes = Hosts::replicated(2, &[]);
-    let [mut near, mut far, mut watcher] = [0, 2, 2].map(|node| nodes.connect(node));
-    near.send("BLPOP near 0");
-    far.send("XREAD BLOCK 0 STREAMS far $");
+    let mut near = begin(&nodes, 0, "BLPOP near 0");
+    let mut far = begin(&nodes, 2, "XREAD BLOCK 0 STREAMS far $");
+    let mut watcher = nodes.connect(2);
     watcher.order("WATCH w");
     await_that("both are blocked", || nodes.figure(0, "blocked_clients") == 2);
     let mut sentinel = nodes.node(2).connect();
@@ -95,37 +99,34 @@ fn forwarded_replies_and_events_wait_for_the_sync_set() {
 #[test]
 fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
     let mut nodes = Hosts::cluster(3, 0, &["--cluster-node-timeout", "2000", "--plain-pipeline-order", "key"]);
-    let [mut blocked, mut other] = [0, 2].map(|node| nodes.connect(node));
-    let id = |node| nodes.node(node).ask("CLUSTER MYID");
-    blocked.send("BLPOP {b}list 0");
+    let mut blocked = begin(&nodes, 0, "BLPOP {b}list 0");
+    let mut other = nodes.connect(2);
     await_that("it is blocked", || nodes.figure(0, "blocked_clients") == 1);
     count_during(&nodes, 0, &["c", "{b}1", "{b}2", "a"], |traffic| {
-        nodes.node(0).order(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(1)));
+        nodes.node(0).migrate_slots(3300, 3300, nodes.node(1));
         await_that("the slot has moved", || {
             assert_eq!(other.ask("DBSIZE"), "4");
             nodes.node(0).ask("GET {b}1").starts_with("MOVED")
         });
         // It returns key by key.
         await_that("the source has deleted its copies", || {
-            let reply = nodes.node(0).ask(&format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(1)));
+            let reply = nodes.node(0).ask(&format!("CLUSTER SETSLOT 3300 IMPORTING {}", nodes.id(1)));
             assert!(reply == "OK" || reply.contains("still being deleted"), "{reply}");
             reply == "OK"
         });
-        nodes.node(1).order(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(0)));
+        nodes.node(1).order(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", nodes.id(0)));
         for key in ["{b}1", "{b}2"] {
             nodes.node(1).order(&format!("MIGRATE 127.0.0.1 {} {key} 0 50000", nodes.node(0).port()));
             traffic.await_steps(10);
         }
-        for node in 0..3 {
-            nodes.node(node).order(&format!("CLUSTER SETSLOT 3300 NODE {}", id(0)));
-        }
+        order_all(&nodes, &format!("CLUSTER SETSLOT 3300 NODE {}", nodes.id(0)));
     });
     assert_eq!((other.ask("RPUSH {b}list 1"), blocked.hear()), ("1".into(), "[{b}list 1]".into()));
 
     assert_eq!(other.ask("SET b 1; SET c 5; INCR b; INCR c; GET b; PING; GET c"), "OK; OK; 2; 6; 2; PONG; 6");
 
     nodes.kill(1);
-    await_that("the cluster is down", || nodes.node(0).connect().ask("GET b").starts_with("CLUSTERDOWN"));
+    await_that("the cluster is down", || nodes.node(0).ask("GET b").starts_with("CLUSTERDOWN"));
     blocked.send("GET c");
     assert_eq!(other.ask("SET b 1; SET a 2; EVAL return(redis.call('get',KEYS[1])) 1 b"), "OK; OK; 1");
     nodes.node(0).order("CONFIG SET plain-wait-limit 100");
@@ -181,9 +182,8 @@ fn a_blocked_client_that_loses_its_right_is_closed_and_takes_no_element() {
     for keys in ["list{a}", "list{a} list{c}"] {
         assert_eq!(admin.ask("ACL SETUSER app on nopass ~* +@all; DEL list{a} list{b}"), "OK; 0");
         let [mut denied, mut allowed] = [keys, "list{b}"].map(|keys| {
-            let mut talk = nodes.connect(0);
             // The reply to PING shows that the gateway has the whole pipeline.
-            talk.send(&format!("AUTH app any; PING; BLPOP {keys} 0"));
+            let mut talk = begin(&nodes, 0, &format!("AUTH app any; PING; BLPOP {keys} 0"));
             assert_eq!([talk.hear(), talk.hear()], ["OK", "PONG"]);
             talk
         });
@@ -213,8 +213,8 @@ fn an_idle_gateway_follows_changes_further_up_its_chain() {
         let info = nodes.node(0).ask("INFO replication");
         info.contains("master_link_status:up") && info.contains("no-failover")
     });
-    await_that("the listener is at the new primary", || nodes.node(1).connect().ask("PUBSUB SHARDNUMSUB b") == "[b 1]");
-    assert_eq!(nodes.node(1).connect().ask("SPUBLISH b 1"), "1");
+    await_that("the listener is at the new primary", || nodes.node(1).ask("PUBSUB SHARDNUMSUB b") == "[b 1]");
+    assert_eq!(nodes.node(1).ask("SPUBLISH b 1"), "1");
     assert_eq!(listener.hear(), "[smessage b 1]");
 }
 
@@ -225,6 +225,99 @@ fn a_gateway_leaves_a_primary_from_which_its_chain_was_cut() {
     await_that("the gateway has links to both", || nodes.figure(2, "plain_links") >= 2);
     let mut talk = nodes.connect(2);
     talk.order("SET k old");
-    assert_eq!(nodes.node(1).connect().ask("REPLICAOF NO ONE; SET k new"), "OK; OK");
+    assert_eq!(nodes.node(1).ask("REPLICAOF NO ONE; SET k new"), "OK; OK");
     await_that("the gateway asks the new primary", || talk.ask("GET k") == "new");
+}
+
+#[test]
+fn a_slow_primary_costs_no_message_and_no_watch() {
+    let nodes = Hosts::cluster(1, 1, &["--network-threads", "1", "--cluster-node-timeout", "15000"]);
+    await_that("the gateway serves", || nodes.connect(1).ask("SET key 0") == "OK");
+    let [mut early, mut late, mut watcher] = [(); 3].map(|()| nodes.connect(1));
+    for subscriber in [&mut early, &mut late] {
+        subscriber.ask("SSUBSCRIBE news");
+    }
+    watcher.order("WATCH key");
+    let mut publisher = nodes.node(0).connect();
+
+    nodes.signal(0, "STOP");
+    early.send("SUBSCRIBE other");
+    watcher.send("INFO keyspace");
+    // A client with nothing to lose gets its reply when the gateway has stopped waiting.
+    for _ in 0..2 {
+        nodes.connect(1).ask("INFO keyspace");
+    }
+    late.send("SUBSCRIBE other");
+    nodes.connect(1).ask("INFO keyspace");
+    publisher.send("SPUBLISH news today");
+    nodes.signal(0, "CONT");
+
+    watcher.hear();
+    assert_eq!(watcher.ask("MULTI; INCR key; EXEC"), "OK; QUEUED; [1]");
+    for subscriber in [&mut early, &mut late] {
+        let heard = subscriber.hear() + &subscriber.hear();
+        assert!(heard.contains("today"), "{heard}");
+    }
+}
+
+#[test]
+fn a_function_reaches_all_shards_while_transactions_lock_slots() {
+    let nodes = Hosts::cluster(2, 0, &[]);
+    await_that("the gateway serves", || nodes.connect(0).ask("MSET a 1 b 1") == "OK");
+    let mut replies = Vec::new();
+    let writer = |number: usize, traffic: &Traffic| {
+        let mut writer = nodes.connect(number % 2);
+        while traffic.goes_on() {
+            writer.ask(&format!("MSET {{a}}{number} 1 {{b}}{number} 1"));
+            traffic.step();
+        }
+    };
+    Traffic::during(8, writer, |traffic| {
+        traffic.await_steps(8);
+        let mut client = nodes.connect(0);
+        for version in 0..20 {
+            let source = format!("#!lua name=library\nredis.register_function('f', function() return {version} end)");
+            replies.push(client.ask_words(&["FUNCTION", "LOAD", "REPLACE", &source]));
+        }
+    });
+    assert_eq!(replies, ["library"; 20]);
+    assert_eq!(nodes.connect(1).ask("FCALL f 1 a; FCALL f 1 b"), "19; 19");
+}
+
+/// Repeats a request until the connection ends. Returns the number of replies.
+fn count_replies(mut client: Client, words: &[&str]) -> u64 {
+    let mut count = 0;
+    while let Ok(reply) = client.call(words) {
+        assert!(matches!(reply, Reply::Int(_) | Reply::Array(_)), "{reply:?}");
+        count += 1;
+    }
+    count
+}
+
+#[test]
+fn a_gateway_that_gets_sigterm_answers_each_write_that_has_run_and_each_job_that_is_popped() {
+    let nodes = Hosts::cluster(1, 2, &["--sync-replication", "yes"]);
+    let mut primary = nodes.node(0).connect();
+    await_that("the gateway serves", || nodes.connect(1).ask("SET count 0") == "OK");
+    let start = |words: &'static [&'static str]| {
+        let client = nodes.connect(1);
+        std::thread::spawn(move || count_replies(client, words))
+    };
+    let counters = [(); 12].map(|()| start(&["INCR", "count"]));
+    let workers = [(); 12].map(|()| start(&["BLPOP", "jobs", "0"]));
+    let idle_worker = start(&["BLPOP", "nothing", "0"]);
+
+    let mut pushed = 0;
+    while !workers.iter().all(std::thread::JoinHandle::is_finished) {
+        primary.must("RPUSH jobs a b");
+        pushed += 2;
+        if pushed == 100 {
+            nodes.signal(1, "TERM");
+        }
+        assert!(pushed < 10_000_000, "the gateway doesn't stop");
+    }
+    assert_eq!(idle_worker.join().unwrap(), 0);
+    let counted: u64 = counters.into_iter().map(|thread| thread.join().unwrap()).sum();
+    let popped: u64 = workers.into_iter().map(|thread| thread.join().unwrap()).sum();
+    assert_eq!(primary.ask("GET count; LLEN jobs"), format!("{counted}; {}", pushed - popped));
 }

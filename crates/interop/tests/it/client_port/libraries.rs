@@ -5,6 +5,8 @@
 use quorate_interop::libraries::{ALL, Rounds};
 use quorate_interop::{Hosts, Talk, await_that};
 
+use crate::cluster::move_slots;
+
 const JOBS: usize = 20;
 
 /// Calls `run` for the chosen libraries, or for `usual` if none are chosen. It returns the number of rounds.
@@ -42,13 +44,7 @@ fn libraries_work_through_the_nodes_of_a_cluster() {
 fn disturb(nodes: &mut Hosts, rounds: &mut Rounds) -> Result<usize, String> {
     rounds.next_round()?;
     for (source, first) in [(0, 0), (1, 5461), (2, 10922)] {
-        let target = nodes.node((source + 1) % 3);
-        let last = first + 2730;
-        let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", target.id());
-        await_that("the slots have moved", || {
-            nodes.node(source).ask(&order);
-            !nodes.node(source).own_slots().contains(&last)
-        });
+        move_slots(nodes.node(source), first, first + 2730, nodes.node((source + 1) % 3));
         rounds.next_round()?;
     }
     for victim in 0..3 {

@@ -2,6 +2,8 @@
 
 use quorate_interop::{Hosts, Talk, await_that};
 
+use super::begin;
+
 /// No reply leaves the primary while one replica hangs.
 const OPTIONS: [&str; 6] = ["--sync-replication", "yes", "--min-sync-replicas", "2", "--plain-wait-limit", "50000"];
 
@@ -57,9 +59,9 @@ fn requests_that_have_run_get_their_true_replies_and_do_not_run_again() {
 #[test]
 fn requests_that_have_not_run_go_to_the_next_primary() {
     let mut nodes = shard();
-    let [mut writer, mut watcher, mut worker, mut reader] = [(); 4].map(|()| nodes.connect(2));
-    worker.send("BLPOP jobs 0");
-    reader.send("XREAD BLOCK 0 STREAMS news $");
+    let [mut writer, mut watcher] = [(); 2].map(|()| nodes.connect(2));
+    let mut worker = begin(&nodes, 2, "BLPOP jobs 0");
+    let mut reader = begin(&nodes, 2, "XREAD BLOCK 0 STREAMS news $");
     await_that("both wait", || nodes.figure(0, "blocked_clients") == 2);
     assert_eq!(watcher.ask("WATCH w; MULTI; INCR w"), "OK; OK; QUEUED");
     nodes.node(0).order("CLIENT PAUSE 60000 WRITE");
@@ -101,8 +103,7 @@ fn long_replies_behind_the_last_write_leave_its_outcome_known() {
 #[test]
 fn a_silent_gateway_takes_no_job_and_its_worker_goes_on_when_it_wakes() {
     let nodes = Hosts::replicated(1, &[]);
-    let mut worker = nodes.connect(1);
-    worker.send("BLPOP jobs 0");
+    let mut worker = begin(&nodes, 1, "BLPOP jobs 0");
     await_that("the worker waits", || nodes.figure(0, "blocked_clients") == 1);
     nodes.signal(1, "STOP");
     await_that("its request has ended", || nodes.figure(0, "blocked_clients") == 0);
@@ -136,11 +137,7 @@ fn requests_that_wait_for_a_dead_shard_do_not_run_after_their_client_has_left() 
         ["MSET a old b old", "MGET a b; SET b old", "DBSIZE; SET b old", "MULTI; SET a old; SET b old; EXEC"];
     nodes.connect(0).order("MSET a first b first");
     nodes.signal(1, "STOP");
-    let mut clients = pipelines.map(|pipeline| {
-        let mut talk = nodes.connect(0);
-        talk.send(pipeline);
-        talk
-    });
+    let mut clients = pipelines.map(|pipeline| begin(&nodes, 0, pipeline));
     assert_eq!(clients[0].hear_within(std::time::Duration::from_millis(1500)), None);
     drop(clients);
     nodes.connect(0).order("SET b new");

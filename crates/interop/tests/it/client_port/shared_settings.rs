@@ -23,9 +23,7 @@ fn a_node_that_was_down_gets_the_changes_and_all_keep_them_through_a_power_failu
     let users = nodes.node(1).ask("ACL LIST");
 
     nodes.start(2);
-    await_that("it has caught up", || {
-        has_changes(nodes.node(2)) && nodes.node(2).ask("FUNCTION LIST").contains("shop")
-    });
+    await_that("it has caught up", || has_changes(&nodes[2]) && nodes[2].ask("FUNCTION LIST").contains("shop"));
     assert_eq!(nodes.node(2).ask("ACL LIST"), users);
     nodes.await_all("each has saved them", |node| node.read("shared-settings.conf").contains("user app"));
     let file = nodes.node(0).directory().join("shared-settings.conf");
@@ -48,9 +46,7 @@ fn a_change_without_a_majority_is_an_error_and_no_client_can_pose_as_a_node() {
             assert!(matches!(client.call(&request).unwrap(), quorate_client::Reply::Error(_)), "{request:?}");
         }
     }
-    for node in 1..3 {
-        nodes.kill(node);
-    }
+    nodes.kill_together(&[1, 2]);
     assert!(admin.ask("CONFIG SET hz 13").starts_with("ERR The command succeeded on 1 of 3 nodes"));
 }
 
@@ -70,10 +66,8 @@ fn the_later_change_counts_whether_it_is_on_the_plain_port_or_in_the_file() {
     await_that("the rewrite is noted", || server.read("shared-settings.conf").contains("replaces 200"));
     server.edit(|text| text.replace("timeout 200", "timeout 150"));
     server.restart();
-    assert_eq!(
-        server.ask("CONFIG GET timeout; CONFIG GET tcp-keepalive; ACL USERS"),
-        "[timeout 150]; [tcp-keepalive 200]; [default]"
-    );
+    assert_eq!(server.ask("CONFIG GET timeout; CONFIG GET tcp-keepalive"), "[timeout 150]; [tcp-keepalive 200]");
+    assert_eq!(server.ask("ACL USERS"), "[default]");
 }
 
 #[test]

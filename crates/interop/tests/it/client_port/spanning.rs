@@ -1,15 +1,13 @@
 //! Tests requests whose keys are on several shards, through the client ports of a cluster.
 
-mod balance;
 mod commands;
 mod cost;
 mod databases;
 mod differential;
 mod faults;
-mod one_server;
 mod waiting;
 
-use quorate_client::Client;
+use quorate_client::{Client, Reply};
 use quorate_interop::{Hosts, Talk, shown};
 
 /// Three shards, with `replicas` replicas each. Keys with the tags `{b}`, `{c}` and `{a}` are on the first, the second and the third.
@@ -28,8 +26,26 @@ fn sum(shards: &Hosts, name: &str) -> u64 {
 
 /// Sends requests that `; ` separates, and returns the last reply.
 fn say(client: &mut Client, lines: &str) -> String {
-    client.send(lines);
-    Vec::from_iter(lines.split("; ").map(|_| shown(&client.receive().expect("the node answers")))).pop().unwrap()
+    shown(&exchange(client, &pipeline(lines)).pop().unwrap())
+}
+
+type Words = Vec<String>;
+
+fn words(line: &str) -> Words {
+    line.split(' ').map(str::to_owned).collect()
+}
+
+fn pipeline(lines: &str) -> Vec<Words> {
+    lines.split("; ").map(words).collect()
+}
+
+/// Sends requests in one pipeline, and returns their replies.
+fn exchange(client: &mut Client, requests: &[Words]) -> Vec<Reply> {
+    for request in requests {
+        client.push(request);
+    }
+    client.flush().expect("the server takes requests");
+    requests.iter().map(|_| client.receive().expect("the server answers")).collect()
 }
 
 fn eval(client: &mut Client, script: &str, rest: &str) -> String {

@@ -7,16 +7,12 @@ use std::time::Instant;
 use quorate_client::{Client, Reply};
 use quorate_interop::{Hosts, Make, Ran, Server, Talk, await_that, is_measurement, median, side_by_side, size};
 
-type Requests = Vec<Vec<String>>;
+use super::{Words, exchange, pipeline};
 
 const READ_ALL: &str = "local sum = 0 for n = 1, ARGV[1] do sum = sum + redis.call('get', 'key:' .. n) end return sum";
 const DURABLE: [&str; 4] = ["--network-threads", "1", "--sync-replication", "yes"];
 
-fn lines(text: &str) -> Requests {
-    text.split("; ").map(|line| line.split(' ').map(str::to_owned).collect()).collect()
-}
-
-fn script(keys: usize) -> Requests {
+fn script(keys: usize) -> Vec<Words> {
     vec![["EVAL", READ_ALL, "0", &size(keys / 100, keys).to_string()].map(str::to_owned).into()]
 }
 
@@ -25,15 +21,11 @@ fn each(count: usize, form: &str) -> String {
 }
 
 /// The median time of requests that are sent together, in milliseconds, and their last replies.
-fn time(client: &mut Client, requests: &Requests, runs: usize) -> (f64, Vec<Reply>) {
+fn time(client: &mut Client, requests: &[Words], runs: usize) -> (f64, Vec<Reply>) {
     let mut replies = Vec::new();
     let run = |_| {
-        for request in requests {
-            client.push(request);
-        }
         let began = Instant::now();
-        client.flush().unwrap();
-        replies = requests.iter().map(|_| client.receive().unwrap()).collect();
+        replies = exchange(client, requests);
         assert!(!replies.iter().any(|reply| matches!(reply, Reply::Error(_))));
         began.elapsed().as_secs_f64() * 1000.0
     };
@@ -42,7 +34,7 @@ fn time(client: &mut Client, requests: &Requests, runs: usize) -> (f64, Vec<Repl
 
 fn filled(mut client: Client) -> Client {
     await_that("the shards take writes", || client.ask("MSET k{a} 0 k{b} 0 k{c} 0") == "OK");
-    time(&mut client, &lines(&format!("{}PING", each(size(1000, 100_000), "SET key:# 1; "))), 1);
+    time(&mut client, &pipeline(&format!("{}PING", each(size(1000, 100_000), "SET key:# 1; "))), 1);
     client
 }
 
@@ -51,15 +43,15 @@ fn requests_on_three_shards_keep_their_times() {
     let Some(redis) = Server::of(Make::Redis88, &[]) else { return };
     let clusters = side_by_side([(1, 2), (3, 1)], |(shards, replicas)| Hosts::cluster(shards, replicas, &DURABLE));
     let mut clients = [redis.connect(), clusters[0].connect(1), clusters[1].connect(0)].map(filled);
-    let (get, _) = time(&mut clients[0], &lines("GET key:1"), 5000);
+    let (get, _) = time(&mut clients[0], &pipeline("GET key:1"), 5000);
     println!("A GET takes {get:.3} ms on Redis.\nrequest: Redis, one shard at a replica, three shards");
     let mut missed = Vec::new();
     // The last number is the most that three shards may take, in GETs of Redis.
     for (name, requests, runs, most) in [
-        ("GET", lines("GET key:1"), 2000, 5.0),
-        ("MGET of 50", lines(&format!("MGET{}", each(50, " key:#"))), 2000, 35.0),
-        ("MULTI on 2 keys", lines("MULTI; INCR k{b}; DECR k{a}; EXEC"), 2000, 40.0),
-        ("pipeline of 1,000 SETs", lines(each(1000, "SET key:# 1; ").trim_end_matches("; ")), 100, 560.0),
+        ("GET", pipeline("GET key:1"), 2000, 5.0),
+        ("MGET of 50", pipeline(&format!("MGET{}", each(50, " key:#"))), 2000, 35.0),
+        ("MULTI on 2 keys", pipeline("MULTI; INCR k{b}; DECR k{a}; EXEC"), 2000, 40.0),
+        ("pipeline of 1,000 SETs", pipeline(each(1000, "SET key:# 1; ").trim_end_matches("; ")), 100, 560.0),
         ("script that reads 100 keys", script(100), 100, 700.0),
         ("script that reads 10,000 keys", script(10_000), 5, 52_000.0),
         ("script that reads 100,000 keys", script(100_000), 1, 550_000.0),

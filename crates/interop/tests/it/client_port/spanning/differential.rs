@@ -11,8 +11,7 @@ use quorate_client::{Client, Reply};
 use quorate_interop::{Hosts, Make, Server, Traffic, await_data, await_that, pause, setting, shown};
 use quorate_stdx::Rng;
 
-use self::requests::{Words, words};
-use super::{form_with, sum};
+use super::{Words, exchange, form_with, pipeline, sum, words};
 
 /// Requests of one seed. Each seed begins with the same data.
 const SESSION: u64 = 1000;
@@ -25,14 +24,6 @@ const HOUR_MS: i64 = 3_600_000;
 struct Pair {
     ours: Client,
     redis: Client,
-}
-
-fn exchange(client: &mut Client, requests: &[Words]) -> Vec<Reply> {
-    for request in requests {
-        client.push(request);
-    }
-    client.flush().expect("the server takes requests");
-    requests.iter().map(|_| client.receive().expect("the server answers")).collect()
 }
 
 fn short(text: &str) -> String {
@@ -71,12 +62,8 @@ impl Pair {
         for messages in [&mut expected, &mut given] {
             messages.sort_by_key(|message| message[..message.len() - 1].to_vec());
         }
-        assert!(
-            given == expected,
-            "{place}\nRedis: {}\nours:  {}",
-            short(&expected.concat().join(" ")),
-            short(&given.concat().join(" "))
-        );
+        let text = |messages: &[Words]| short(&messages.concat().join(" "));
+        assert!(given == expected, "{place}\nRedis: {}\nours:  {}", text(&expected), text(&given));
     }
 
     fn compare_data(&mut self, place: &str) {
@@ -85,14 +72,12 @@ impl Pair {
             let Ok(Reply::Array(keys)) = self.redis.call(&["keys", "*"]) else { panic!("Redis has no keys") };
             let keys = Vec::from_iter(keys.iter().map(shown));
             let may_be_hash = keys.iter().filter(|key| key.starts_with(['H', 'D', 'T']));
-            self.compare(
-                &Vec::from_iter(may_be_hash.map(|key| requests::eval(PERSIST_FIELDS, words(&format!("1 {key}"))))),
-                place,
-            );
+            let persist = |key: &String| requests::eval(PERSIST_FIELDS, words(&format!("1 {key}")));
+            self.compare(&Vec::from_iter(may_be_hash.map(persist)), place);
             self.compare(&Vec::from_iter(keys.iter().map(|key| words(&format!("debug digest-value {key}")))), place);
         }
-        let groups = ["{a}", "{b}", "{c}"].map(|tag| [format!("xpending X{tag} g"), format!("xinfo groups X{tag}")]);
-        self.compare(&Vec::from_iter(groups.as_flattened().iter().map(|line| words(line))), place);
+        let groups = ["{a}", "{b}", "{c}"].map(|tag| format!("xpending X{tag} g; xinfo groups X{tag}"));
+        self.compare(&pipeline(&groups.join("; ")), place);
     }
 }
 
@@ -112,10 +97,8 @@ fn play(seed: u64, gateways: &mut [Pair], [subscribers, operator]: &mut [Pair; 2
                 let (last, first) = requests.split_last().expect("there is a request");
                 gateway.compare(first, &place);
                 operator.compare(&[words("config set maxmemory 1")], &place);
-                gateway.compare(
-                    std::slice::from_ref(last),
-                    &format!("{place}, with a full memory, after {}", listed(first)),
-                );
+                let full = format!("{place}, with a full memory, after {}", listed(first));
+                gateway.compare(std::slice::from_ref(last), &full);
                 operator.compare(&[words("config set maxmemory 0")], &place);
             }
             8 => {
@@ -175,9 +158,7 @@ fn behaves_like_redis(primaries: usize, options: &str) -> Option<Hosts> {
     });
     skew(0);
     for (leader, replica) in leaders.iter().zip(replicas) {
-        await_data("a replica has the data of its primary", || {
-            leader.ask("DEBUG DIGEST") == replica.ask("DEBUG DIGEST")
-        });
+        await_data("its replica has the same data", || leader.ask("DEBUG DIGEST") == replica.ask("DEBUG DIGEST"));
     }
     println!("{primaries} shards: {count} of {count} replies are those of Redis");
     Some(shards)

@@ -6,10 +6,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::slot;
-use quorate_interop::{Hosts, TIMEOUT, Talk, Traffic, await_data, await_that, localhost, shown};
+use quorate_interop::{Hosts, Server, TIMEOUT, Talk, Traffic, await_data, await_that, localhost, shown, side_by_side};
 use quorate_stdx::Rng;
 
 use super::{form, say, sum};
+use crate::cluster::move_slots;
 
 const ACCOUNTS: [&str; 6] = ["1{a}", "2{a}", "1{b}", "2{b}", "1{c}", "2{c}"];
 /// Moves a unit, and counts that in a key which it doesn't declare.
@@ -57,10 +58,6 @@ fn transfer(client: &mut Client, rng: &mut Rng, tally: &Tally) -> std::io::Resul
     Ok(())
 }
 
-fn owner(shards: &Hosts, key: &str) -> Option<usize> {
-    shards.running().position(|node| node.ask(&format!("EXISTS {key}")) == "1")
-}
-
 #[test]
 fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
     let mut shards = form(1, "--sync-replication yes --cluster-node-timeout 500");
@@ -85,12 +82,8 @@ fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
     };
     Traffic::during(3, work, |_| {
         go_on();
-        let moving = slot(b"a");
-        let target = shards.node(1).id();
-        await_that("the slot has moved", || {
-            shards.node(2).ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {moving} {moving} NODE {target}"));
-            owner(&shards, "1{a}") == Some(1)
-        });
+        move_slots(shards.node(2), slot(b"a"), slot(b"a"), shards.node(1));
+        await_data("the new owner has the account", || shards.node(1).ask("EXISTS 1{a}") == "1");
         for victim in [0, 1] {
             go_on();
             shards.node(victim).await_info("sync_repl_members", "2");
@@ -144,9 +137,8 @@ fn a_vote_survives_restarts_and_rewrites_and_locks_its_slot_until_the_decider_an
         await_that("the votes are loaded", || node.figure("loading") == 0 && node.figure("txn_locked_slots") == 2);
         let rewrite = node.ask(&format!("config set aof-use-rdb-preamble {preamble}; bgrewriteaof"));
         assert!(rewrite.contains("started"), "{rewrite}");
-        await_that("the file is rewritten", || {
-            node.figure("aof_rewrites") == 1 && node.figure("aof_rewrite_in_progress") == 0
-        });
+        node.await_info("aof_rewrites", "1");
+        node.await_info("aof_rewrite_in_progress", "0");
     }
     shards.start(2);
     await_that("other slots are served", || shards.node(2).ask(&format!("EXISTS {free}")) == "0");
@@ -173,17 +165,12 @@ fn a_new_primary_counts_its_keys_only_when_it_has_the_outcomes_of_its_votes() {
 fn simple_transactions_on_all_shards_stay_atomic_while_they_contend() {
     let shards = form(1, "--sync-replication yes --appendonly yes --appendfsync always");
     await_that("the shards take writes", || say(&mut shards.connect(0), "mset {a} 0 {b} 0 {c} 0") == "OK");
-    std::thread::scope(|scope| {
-        for node in 0..3 {
-            let mut client = shards.connect(node);
-            scope.spawn(move || {
-                for _ in 0..20 {
-                    let reply = say(&mut client, "multi; incr {a}; get absent{d}; incr {b}; incr {c}; exec");
-                    let words = Vec::from_iter(reply.trim_matches(['[', ']']).split(' '));
-                    let is_whole = matches!(words[..], [a, "nil", b, c] if a == b && b == c);
-                    assert!(is_whole || reply.starts_with("LOADING"), "{reply}");
-                }
-            });
+    side_by_side([0, 1, 2].map(|node| shards.connect(node)), |mut client| {
+        for _ in 0..20 {
+            let reply = say(&mut client, "multi; incr {a}; get absent{d}; incr {b}; incr {c}; exec");
+            let words = Vec::from_iter(reply.trim_matches(['[', ']']).split(' '));
+            let is_whole = matches!(words[..], [a, "nil", b, c] if a == b && b == c);
+            assert!(is_whole || reply.starts_with("LOADING"), "{reply}");
         }
     });
     await_that("no record stays open", || sum(&shards, "txn_open_records") + sum(&shards, "txn_locked_slots") == 0);
@@ -213,14 +200,12 @@ fn bgsave_on_the_plain_port_saves_one_instant_of_all_shards() {
             transfer(&mut client, &mut rng, &tally).unwrap();
         }
     });
-    let has_saved =
-        |node: &quorate_interop::Server| node.figure("rdb_bgsave_in_progress") == 0 && node.figure("rdb_saves") > 0;
-    await_that("all shards have saved", || shards.running().all(has_saved));
+    shards
+        .await_all("each has saved", |node| node.figure("rdb_bgsave_in_progress") == 0 && node.figure("rdb_saves") > 0);
     let balances = shards.running().map(|node| {
-        let copy = quorate_interop::Server::start_with(&[], &node.directory().join("dump.rdb"));
-        let read = || ACCOUNTS.map(|account| say(&mut copy.connect(), &format!("get {account}")));
-        await_that("the file is loaded", || copy.figure("loading") == 0);
-        read().iter().filter_map(|balance| balance.parse::<i64>().ok()).sum::<i64>()
+        let copy = Server::start_with(&[], &node.directory().join("dump.rdb"));
+        copy.await_info("loading", "0");
+        ACCOUNTS.iter().filter_map(|account| copy.ask(&format!("get {account}")).parse::<i64>().ok()).sum::<i64>()
     });
     assert_eq!(balances.sum::<i64>(), 600);
 }

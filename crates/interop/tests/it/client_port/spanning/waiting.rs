@@ -4,6 +4,7 @@ use quorate_client::Client;
 use quorate_interop::{Hosts, Talk, await_that};
 
 use super::{form, say, sum};
+use crate::client_port::begin;
 
 fn exec_fails_if_and_only_if_a_watched_key_of_any_shard_has_changed(shards: &Hosts) {
     let mut client = shards.connect(0);
@@ -28,9 +29,8 @@ fn exec_fails_if_and_only_if_a_watched_key_of_any_shard_has_changed(shards: &Hos
 }
 
 fn block(shards: &Hosts, node: usize, line: &str) -> Client {
-    let mut client = shards.connect(node);
     let before = sum(shards, "txn_committed");
-    client.send(line);
+    let client = begin(shards, node, line);
     await_that("the command has found nothing", || sum(shards, "txn_committed") > before);
     client
 }

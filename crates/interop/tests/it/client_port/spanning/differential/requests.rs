@@ -2,7 +2,7 @@
 
 use quorate_stdx::Rng;
 
-pub(super) type Words = Vec<String>;
+use crate::client_port::spanning::{Words, words};
 
 /// A capital letter stands for a key with any of three hash tags: `L` for a list, `S` a set, `Z` a sorted set, `X` a stream,
 /// `H` a hash, `T` a string, `D` a destination, and `K` any of these. `C` is a channel, `N` a digit, and `V` a value.
@@ -106,10 +106,6 @@ fn fill(rng: &mut Rng, template: &str) -> Words {
 fn any_of(rng: &mut Rng, templates: &str) -> Words {
     let template = pick(rng, &Vec::from_iter(templates.split("; ")));
     fill(rng, template)
-}
-
-pub(super) fn words(line: &str) -> Words {
-    line.split(' ').map(str::to_owned).collect()
 }
 
 pub(super) fn eval(script: &str, rest: Words) -> Words {
