@@ -3,7 +3,6 @@
 
 mod cost;
 mod exits;
-mod force;
 mod hung_disks;
 mod membership;
 mod old_disks;
@@ -13,7 +12,7 @@ mod timing;
 mod witness;
 
 use quorate_client::Reply;
-use quorate_interop::cluster::shares;
+use quorate_interop::cluster::{join, shares};
 use quorate_interop::{Hosts, Make, Server, await_data, await_that, fields, free_port, shown};
 
 const DURABLE: &str = "sync-replication yes\nnetwork-threads 1";
@@ -32,15 +31,25 @@ pub(crate) fn durable(lines: &str) -> Server {
 
 /// A primary and its replicas, after all have become complete members.
 pub(crate) fn shard<const N: usize>(lines: &str) -> [Server; N] {
-    let mut servers = vec![durable(lines)];
-    for _ in 1..N {
-        servers.push(servers[0].replica(&format!("{DURABLE}\n{lines}")));
-    }
-    await_members(&servers[0], N);
-    for replica in &servers[1..] {
-        await_that("the replica is complete", || is_complete(replica));
-    }
+    let primary = durable(lines);
+    let mut servers = add_members(&primary, N - 1, lines);
+    servers.insert(0, primary);
     servers.try_into().unwrap()
+}
+
+/// Starts the first replicas of a primary, and waits until they are complete members.
+fn add_members(primary: &Server, count: usize, lines: &str) -> Vec<Server> {
+    let replicas = Vec::from_iter((0..count).map(|_| primary.replica(&format!("{DURABLE}\n{lines}"))));
+    await_members(primary, count + 1);
+    await_that("the replicas are complete", || replicas.iter().all(is_complete));
+    replicas
+}
+
+/// Stops a server in order, and starts it with more lines. It may not answer yet.
+fn reconfigure(server: &mut Server, lines: &str) {
+    server.shut_down();
+    server.configure(lines);
+    server.spawn();
 }
 
 fn await_members(primary: &Server, count: usize) {
@@ -81,26 +90,12 @@ pub(crate) fn await_value(server: &Server, key: &str, value: &str) {
     await_data(&format!("{key} is {value}"), || server.try_ask(&format!("GET {key}")) == value);
 }
 
-/// A cluster with this many replicas in each shard. Its nodes are the primaries, and then the replicas. The key `b` belongs to the
-/// first shard, and `a` to the last.
-fn cluster<const N: usize>(replicas: [usize; N], lines: &str) -> Hosts {
+/// A cluster of `count` nodes, in the order of [`join`]. The key `b` belongs to the first shard, and `a` to the last.
+fn cluster(primaries: usize, count: usize, lines: &str) -> Hosts {
     let start = |_| durable(&format!("cluster-enabled yes\ncluster-port {}\n{lines}", free_port()));
-    let nodes: Vec<Server> = (0..N + replicas.iter().sum::<usize>()).map(start).collect();
-    for (primary, slots) in nodes.iter().zip(shares(N)) {
-        primary.order(&format!("CLUSTER ADDSLOTSRANGE {slots}"));
+    let nodes = join((0..count).map(start).collect(), &shares(primaries));
+    for primary in 0..primaries.min(count - primaries) {
+        await_members(&nodes[primary], (primary..count).step_by(primaries).count());
     }
-    for (index, node) in nodes.iter().enumerate() {
-        for other in &nodes[..index] {
-            node.meet(other);
-        }
-    }
-    let primaries = nodes.iter().zip(replicas).flat_map(|(primary, count)| std::iter::repeat_n(primary, count));
-    for (node, primary) in nodes[N..].iter().zip(primaries) {
-        node.replicate(primary);
-    }
-    for (primary, replicas) in nodes.iter().zip(replicas).filter(|(_, replicas)| *replicas > 0) {
-        await_members(primary, replicas + 1);
-        await_that("the cluster is up", || primary.is_cluster_ok());
-    }
-    Hosts::of(nodes)
+    nodes
 }

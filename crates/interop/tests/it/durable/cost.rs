@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::delay::{distant, distant_server};
-use quorate_interop::{Make, Ran, Server, TIMEOUT, Talk, await_that, is_measurement, is_redis_installed, size};
+use quorate_interop::{Make, Ran, Server, TIMEOUT, Talk, is_measurement, is_redis_installed, size};
 
 /// A primary and its replicas. The durable one never goes on without them.
 fn shard(is_durable: bool, delay: Duration) -> [Server; 3] {
@@ -16,10 +16,9 @@ fn shard(is_durable: bool, delay: Duration) -> [Server; 3] {
     // Members of a sync set follow the address that their primary announces.
     let (primary, port) = distant_server(delay, &lines);
     let lines = format!("{lines}\nreplicaof 127.0.0.1 {port}");
-    let first = Server::configured(Make::Ours, &lines);
-    let second = Server::configured(Make::Ours, &lines);
+    let [first, second] = [(); 2].map(|()| Server::configured(Make::Ours, &lines));
     let (field, count) = if is_durable { ("sync_repl_members", "3") } else { ("connected_slaves", "2") };
-    await_that("both replicas follow", || primary.info(field) == count);
+    primary.await_info(field, count);
     [primary, first, second]
 }
 
@@ -45,15 +44,10 @@ fn a_durable_write_takes_one_round_trip_more() {
     for delay in [Duration::ZERO, Duration::from_millis(1)] {
         let plain = shard(false, delay);
         let durable = shard(true, delay);
-        let requests = [
-            (distant(durable[1].address(), delay), &["PING"][..]),
-            (plain[0].address(), SET),
-            (durable[0].address(), SET),
-        ];
+        let ping = (distant(durable[1].address(), delay), &["PING"][..]);
+        let requests = [ping, (plain[0].address(), SET), (durable[0].address(), SET)];
         let [[trip, _], plain, durable] = latencies(requests, size(50, 2000));
-        println!(
-            "delay {delay:?}: round trip {trip:.2} ms; p50 and p99: asynchronous {plain:.2?}, durable {durable:.2?}"
-        );
+        println!("delay {delay:?}, round trip {trip:.2} ms; p50, p99: asynchronous {plain:.2?}, durable {durable:.2?}");
         assert!(durable[0] >= 2000.0 * delay.as_secs_f64(), "the reply does not wait for the replicas");
         assert!(!is_measurement() || (durable[0] <= trip + 0.3 && durable[1] <= trip + 2.0));
     }
@@ -80,9 +74,7 @@ fn pipelines_hide_most_of_the_wait() {
         (0..rounds).map(|_| shards.each_ref().map(|shard| throughput(&shard[0], requests))).collect();
     rates.sort_by(|one, other| (one[1] / one[0]).total_cmp(&(other[1] / other[0])));
     let [plain, durable] = rates[rounds / 2];
-    println!(
-        "SETs per second in the median round: asynchronous {plain:.0}, durable {durable:.0}, {:.0} %",
-        100.0 * durable / plain
-    );
-    assert!(durable / plain >= least);
+    let share = durable / plain;
+    println!("median SETs per second: asynchronous {plain:.0}, durable {durable:.0}, {:.0} %", 100.0 * share);
+    assert!(share >= least);
 }

@@ -5,7 +5,7 @@ use quorate_interop::{Make, Server, Talk, Traffic, Wire, await_that, items, show
 use super::*;
 
 /// A frozen replica stays in the sync set, so nothing is committed. The other one still lets the primary lead.
-const STUCK: &str =
+pub(super) const STUCK: &str =
     "min-sync-replicas 9\nrepl-ping-replica-period 3600\nenable-debug-command yes\nenable-module-command yes";
 
 /// Freezes a member, and leaves a write unconfirmed.
@@ -88,17 +88,13 @@ fn a_read_waits_for_each_write_to_its_slots_and_for_no_other() {
         ("MULTI\r\nSET a 1\r\nSWAPDB 0 1\r\nEXEC", "kept"),
     ] {
         for server in [&primary, &other] {
-            assert_eq!(
-                server.ask("GET kept; MGET kept; MULTI; GET kept; EXEC"),
-                "1; [1]; OK; QUEUED; [1]",
-                "before {write}"
-            );
+            let reads = server.ask("GET kept; MGET kept; MULTI; GET kept; EXEC");
+            assert_eq!(reads, "1; [1]; OK; QUEUED; [1]", "before {write}");
         }
         waiting.push(primary.saying(write));
         primary.await_turns();
-        await_that("the replica has the write", || {
-            other.info("master_repl_offset") == primary.info("master_repl_offset")
-        });
+        let offset = |server: &Server| server.info("master_repl_offset");
+        await_that("the replica has the write", || offset(&other) == offset(&primary));
         for server in [&primary, &other] {
             let readers = [format!("GET {key}"), format!("EXISTS kept {key}"), format!("GET {key}\r\nGET kept")]
                 .map(|read| server.saying(&read));
@@ -169,7 +165,7 @@ fn after_an_unknown_outcome_no_client_has_the_data_or_a_wrong_idea_of_its_connec
 
 #[test]
 fn a_message_reaches_another_shard_only_when_its_transaction_is_committed() {
-    let nodes = cluster([1, 1], STUCK);
+    let nodes = cluster(2, 4, STUCK);
     await_that("a witness votes", || voters(&nodes[0]) == 3);
     let mut subscriber = nodes[1].saying("SUBSCRIBE orders");
     subscriber.until(":1\r\n");
@@ -203,9 +199,7 @@ fn a_subscriber_whose_messages_wait_keeps_its_output_limit() {
 #[test]
 fn a_primary_that_may_not_lead_refuses_scripts_and_messages_like_writes() {
     let primary = durable("");
-    let requests =
-        ["SET order paid", "EVAL return(1) 0", "PUBLISH orders paid", "SPUBLISH orders paid", "PFCOUNT order"];
-    for request in requests {
+    for request in ["SET order paid", "EVAL return(1) 0", "PUBLISH news 1", "SPUBLISH news 1", "PFCOUNT order"] {
         assert!(primary.try_ask(request).starts_with("NOREPLICAS"), "{request}");
     }
 }

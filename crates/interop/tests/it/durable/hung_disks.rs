@@ -8,10 +8,12 @@ use quorate_interop::cluster::{join, shares};
 use quorate_interop::faults::SlowDisk;
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
-    Hosts, Make, Server, Talk, await_data, await_that, cluster, connect, fields, free_port, is_redis_installed, tool,
+    Hosts, Make, Server, Talk, await_data, await_that, cluster, connect, fields, free_port, is_redis_installed,
+    side_by_side, tool,
 };
 
-const ALWAYS: &str = "appendonly yes\nappendfsync always";
+use super::{ALWAYS, set};
+
 /// A key of the first of up to three shards.
 const KEY: &str = "b";
 
@@ -26,10 +28,8 @@ fn servers(disks: &[SlowDisk], lines: &str) -> Vec<Server> {
 }
 
 fn monitor(name: &str, primary: &Server, down_after: u32) -> String {
-    format!(
-        "sentinel monitor {name} 127.0.0.1 {} 2\nsentinel down-after-milliseconds {name} {down_after}\n",
-        primary.port()
-    )
+    let port = primary.port();
+    format!("sentinel monitor {name} 127.0.0.1 {port} 2\nsentinel down-after-milliseconds {name} {down_after}\n")
 }
 
 fn sentinel(make: Make, number: usize, lines: &str) -> Server {
@@ -47,7 +47,7 @@ fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
     let lines = monitor(NAME, &servers[0], 2000);
     let deployment = Hosts::under((1..=3).map(|number| sentinel(make, number, &lines)).collect(), servers);
     let [old, _, successor] = &deployment.servers[..] else { unreachable!() };
-    await_that("the primary takes writes", || old.ask("SET kept 1") == "OK");
+    set(old, "kept", "1");
     await_that("all are members", || ["", "3"].contains(&&*old.info("sync_repl_members")));
 
     for slow_disk in &disks[..hanging] {
@@ -60,7 +60,7 @@ fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
     assert_eq!(deployment.await_successor(old.port()), 2);
 
     disks[1].delay(Duration::ZERO);
-    await_that("the successor takes writes", || successor.try_ask("SET after 1") == "OK");
+    set(successor, "after", "1");
     if make == Redis {
         crate::sentinel::hurry(&deployment.sentinels);
     }
@@ -71,13 +71,8 @@ fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
 }
 
 #[test]
-fn our_sentinels_replace_a_primary_whose_disk_hangs() {
-    sentinels_replace_a_primary_whose_disk_hangs(Ours, "");
-}
-
-#[test]
-fn our_sentinels_replace_a_durable_primary_whose_disk_hangs() {
-    sentinels_replace_a_primary_whose_disk_hangs(Ours, "sync-replication yes");
+fn our_sentinels_replace_a_plain_or_durable_primary_whose_disk_hangs() {
+    side_by_side(["", "sync-replication yes"], |lines| sentinels_replace_a_primary_whose_disk_hangs(Ours, lines));
 }
 
 #[test]
@@ -98,13 +93,11 @@ fn a_durable_primary_goes_on_without_a_replica_whose_disk_hangs() {
 
 #[test]
 fn an_fsync_that_no_reply_waits_for_is_no_failure() {
-    let disk = [SlowDisk::default()];
-    let servers = servers(&disk, "appendonly yes");
-    let server = &servers[0];
-    disk[0].hang();
-    await_that("INFO tells of the disk", || {
-        server.ask("INCR key").parse::<u64>().is_ok() && server.info("disk_status") == "hangs"
-    });
+    let disk = SlowDisk::default();
+    let server = Server::configured(Ours, "appendonly yes").under(disk.prefix());
+    disk.hang();
+    let is_served = || server.ask("INCR key").parse::<u64>().is_ok();
+    await_that("INFO tells of the disk", || is_served() && server.info("disk_status") == "hangs");
     let mut sentinel = server.connect();
     sentinel.order("CLIENT SETNAME sentinel-1-cmd");
     assert_eq!(sentinel.ask("PING"), "PONG");
@@ -114,7 +107,7 @@ fn an_fsync_that_no_reply_waits_for_is_no_failure() {
             sentinel.ask(&format!("MULTI; CONFIG SET replica-priority {priority}; CONFIG REWRITE; EXEC; SET key 1"));
         assert!(said.contains("the disk hangs") && said.ends_with("OK"), "{said}");
     }
-    disk[0].delay(Duration::ZERO);
+    disk.delay(Duration::ZERO);
     await_that("the file has the last value", || server.read("conf").contains("replica-priority 9"));
 }
 
@@ -203,13 +196,8 @@ fn a_cluster_replaces_a_primary_whose_disk_hangs(is_durable: &str) {
 }
 
 #[test]
-fn a_cluster_replaces_a_plain_primary_whose_disk_hangs() {
-    a_cluster_replaces_a_primary_whose_disk_hangs("no");
-}
-
-#[test]
-fn a_cluster_replaces_a_durable_primary_whose_disk_hangs() {
-    a_cluster_replaces_a_primary_whose_disk_hangs("yes");
+fn a_cluster_replaces_a_plain_or_durable_primary_whose_disk_hangs() {
+    side_by_side(["no", "yes"], a_cluster_replaces_a_primary_whose_disk_hangs);
 }
 
 #[test]
@@ -232,11 +220,8 @@ fn a_node_serves_while_it_cannot_store_the_news_and_votes_of_other_shards() {
 #[test]
 fn a_server_that_starts_on_a_slow_disk_rewinds_without_a_full_sync() {
     let disks: [SlowDisk; 3] = Default::default();
-    let [old, new, third] =
-        &mut servers(&disks, &format!("{ALWAYS}\nsync-replication yes\nsync-require-second-copy yes"))[..]
-    else {
-        unreachable!()
-    };
+    let mut servers = servers(&disks, &format!("{ALWAYS}\nsync-replication yes\nsync-require-second-copy yes"));
+    let [old, new, third] = &mut servers[..] else { unreachable!() };
     old.await_info("sync_repl_members", "3");
     old.order("SET kept 1");
     for replica in [&*new, &*third] {
@@ -255,7 +240,7 @@ fn a_server_that_starts_on_a_slow_disk_rewinds_without_a_full_sync() {
     third.restart();
     new.order("REPLICAOF NO ONE");
     third.follow(new);
-    await_that("the new primary takes writes", || new.try_ask("SET later 1") == "OK");
+    set(new, "later", "1");
 
     old.configure(&format!("replicaof 127.0.0.1 {}", new.port()));
     disks[0].delay(Duration::from_millis(100));

@@ -1,26 +1,27 @@
 //! Servers join, leave, move and return, and the shard goes on without SYNCSET FORCE.
+//! That command either makes a primary lead, or is refused.
 
 use std::net::SocketAddr;
 
-use quorate_interop::{Make, Server, Talk, await_data, await_that, free_port, tool};
+use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, free_port, tool};
 
 use super::*;
 
 #[test]
 fn replicas_change_shards_and_leave_the_cluster_while_their_primaries_go_on() {
-    let mut nodes = cluster([2, 1], "");
+    let mut nodes = cluster(2, 5, "");
     let first = &nodes[0];
     let second = &nodes[1];
     set(first, "b", "1");
     set(second, "a", "2");
     let term = sync_set(first, "term");
 
-    nodes[3].order(&format!("CLUSTER REPLICATE {}", second.id()));
+    nodes[4].order(&format!("CLUSTER REPLICATE {}", second.id()));
     await_members(second, 3);
     await_members(first, 2);
 
     // The last replica goes, and then a witness. Neither stays a voter.
-    for removed in [2, 4] {
+    for removed in [2, 3] {
         let address = nodes[removed].address().to_string();
         let said = tool(&format!("cluster del-node {} {} --yes", nodes[0].address(), nodes[removed].id())).said();
         await_that(&format!("{address} no longer votes: {said}"), || !sync_set(&nodes[0], "voters").contains(&address));
@@ -33,7 +34,7 @@ fn replicas_change_shards_and_leave_the_cluster_while_their_primaries_go_on() {
 
 #[test]
 fn a_cluster_elects_the_replica_that_has_more_data_after_a_crash_of_the_whole_shard() {
-    let mut nodes = cluster([1, 0, 0], "");
+    let mut nodes = cluster(3, 4, "");
     for (saver, value) in [(0, "old"), (3, "new")] {
         set(&nodes[0], "b", value);
         await_members(&nodes[0], 2);
@@ -71,11 +72,9 @@ fn a_primary_that_has_all_data_after_its_restart_leads_again() {
 
 #[test]
 fn all_servers_return_at_new_addresses() {
-    let mut old: [Server; 3] = shard("appendonly yes");
+    let mut old = Hosts::of(shard::<3>("appendonly yes").into());
     set(&old[0], "order", "paid");
-    for server in &mut old {
-        server.kill();
-    }
+    old.kill_all();
     let start =
         |old: &Server, more: &str| durable(&format!("appendonly yes\ndir {}\n{more}", old.directory().display()));
     let primary = start(&old[0], "");
@@ -86,16 +85,14 @@ fn all_servers_return_at_new_addresses() {
 
 #[test]
 fn all_servers_return_with_the_roles_that_they_had_before_a_handover() {
-    let mut servers: [Server; 3] = shard("appendonly yes");
+    let mut servers = Hosts::of(shard::<3>("appendonly yes").into());
     set(&servers[0], "order", "paid");
     servers[0].order(&format!("FAILOVER TO 127.0.0.1 {}", servers[1].port()));
     await_members(&servers[1], 3);
     for index in [1, 0, 2] {
         servers[index].shut_down();
     }
-    for index in [1, 2, 0] {
-        servers[index].restart();
-    }
+    servers.start_all([1, 2, 0]);
     let leads = |server: &Server| server.info("sync_repl_members") == "3" && server.try_ask("GET order") == "paid";
     await_data("a server leads all", || servers.iter().any(leads));
 }
@@ -191,10 +188,8 @@ fn a_primary_without_masterauth_says_so() {
 fn a_server_that_has_followed_without_the_directive_claims_no_shard_later() {
     let [_primary, mut replica] = shard("");
     let before = sync_set(&replica, "shard");
-    replica.shut_down();
     let plain = Server::configured(Make::Ours, "");
-    replica.configure(&format!("sync-replication no\n{}", plain.replicaof()));
-    replica.spawn();
+    reconfigure(&mut replica, &format!("sync-replication no\n{}", plain.replicaof()));
     await_that("it has left", || replica.read("sync-set.conf").contains(&format!("left {before}")));
     replica.shut_down();
     set(&plain, "order", "paid");
@@ -205,17 +200,15 @@ fn a_server_that_has_followed_without_the_directive_claims_no_shard_later() {
 
 #[test]
 fn a_primary_keeps_the_writes_that_it_took_alone_without_the_directive() {
-    let mut servers = shard::<3>(ALWAYS);
+    let mut servers = Hosts::of(shard::<3>(ALWAYS).into());
     set(&servers[0], "order", "open");
-    for server in &mut servers {
-        server.kill();
-    }
+    servers.kill_all();
     servers[0].configure("sync-replication no");
     servers[0].spawn();
     set(&servers[0], "order", "paid");
     servers[0].shut_down();
     servers[0].configure("sync-replication yes");
-    for server in &mut servers {
+    for server in servers.iter_mut() {
         server.spawn();
     }
     for server in &servers {
@@ -228,19 +221,13 @@ fn the_transaction_of_a_sentinel_promotes_a_server_that_has_no_replica_yet() {
     let plain = Server::configured(Make::Ours, "");
     let replica = durable(&plain.replicaof());
     replica.await_link();
-    replica.connect().converse(&[
-        ("MULTI", "OK"),
-        ("SLAVEOF NO ONE; CLIENT KILL TYPE pubsub", "QUEUED; QUEUED"),
-        ("EXEC", "[OK 0]"),
-    ]);
+    assert_eq!(replica.ask("MULTI; SLAVEOF NO ONE; CLIENT KILL TYPE pubsub; EXEC"), "OK; QUEUED; QUEUED; [OK 0]");
 }
 
 #[test]
 fn clients_of_the_old_primary_are_served_after_a_handover_to_a_server_without_the_directive() {
     let [old, mut new, _voter] = shard("");
-    new.shut_down();
-    new.configure("sync-replication no");
-    new.spawn();
+    reconfigure(&mut new, "sync-replication no");
     set(&old, "order", "open");
     await_members(&old, 2);
     await_value(&new, "order", "open");
@@ -263,15 +250,12 @@ fn a_replica_answers_reads_at_once_only_while_its_primary_lacks_the_directive() 
     await_that("the replica has the write", || keys(&replica) == 1);
     assert_eq!(replica.ask("GET order"), "open");
 
-    primary.shut_down();
     // A frozen replica stays in the sync set, so nothing is committed.
-    primary.configure(&format!("{DURABLE}\nmin-sync-replicas 9"));
-    primary.spawn();
+    reconfigure(&mut primary, &format!("{DURABLE}\nmin-sync-replicas 9"));
     let slow = durable(&primary.replicaof());
     await_members(&primary, 3);
-    let mut writer = primary.connect();
     slow.signal("-STOP");
-    writer.send("SET receipt sent");
+    let _writer = primary.begin("SET receipt sent");
     await_that("the replica has the write", || keys(&replica) == 2);
     assert!(replica.try_ask("GET receipt").starts_with("UNCOMMITTED"));
 }
@@ -285,4 +269,37 @@ fn a_replica_with_priority_0_deposes_nobody() {
     set(&primary, "key", "old");
     replica.order("CONFIG SET replica-priority 1; REPLICAOF NO ONE");
     set(&replica, "key", "new");
+}
+
+#[test]
+fn a_replica_refuses_to_be_forced_and_its_primary_goes_on() {
+    let [primary, replica] = shard("");
+    assert_eq!(replica.ask("SYNCSET FORCE"), "ERR Only a primary can be forced to lead. Promote this replica first");
+    set(&primary, "key", "1");
+}
+
+#[test]
+fn a_server_that_loads_refuses_to_be_forced() {
+    let mut server = Server::configured(Make::Ours, "enable-debug-command yes");
+    server.order("DEBUG POPULATE 10000; SAVE");
+    server.configure(&format!("{DURABLE}\nkey-load-delay 10000"));
+    server.spawn();
+    await_that("the server loads", || server.info("loading") == "1");
+    let reply = server.try_ask("SYNCSET FORCE");
+    assert!(reply.starts_with("LOADING"), "{reply}");
+}
+
+#[test]
+fn syncset_force_holds_as_the_first_request_to_a_new_server() {
+    let mut server = durable("");
+    server.kill();
+    std::fs::remove_file(server.directory().join("log")).unwrap();
+    // The start looks through the directory before it takes its role.
+    for number in 0..30_000 {
+        std::fs::hard_link(server.file(), server.directory().join(number.to_string())).unwrap();
+    }
+    server.spawn();
+    await_that("the server answers", || server.try_ask("SYNCSET FORCE") == "OK");
+    server.await_log("Ready to accept");
+    await_data("the server takes writes", || server.try_ask("SET key 1") == "OK" && is_complete(&server));
 }

@@ -1,14 +1,17 @@
 //! Tests durable writes (`sync-replication`): while one replica stands still, no client learns of a write. Each gets its
 //! reply when the replica goes on.
 
-use quorate_client::Reply;
-use quorate_interop::{Make, Server, Wire, await_data, await_that, cluster, free_port, tool};
+use quorate_interop::{Make, Server, Wire, await_data, await_that, tool};
+
+use super::exits::STUCK;
+use super::{ALWAYS, cluster, set, shard};
 
 /// A silent replica stays in the sync set, so nothing is settled meanwhile. The other one still lets the primary lead.
 /// With a single network thread, the reply to a PING shows that all earlier requests have been run. A PING in the
 /// replication log would let replies wait that show no write.
 const DURABLE: &str = "sync-replication yes\nmin-sync-replicas 9\nnetwork-threads 1\n\
                        repl-ping-replica-period 3600\nnotify-keyspace-events K$";
+const SUBSCRIBED: &str = "*3\r\n$9\r\nsubscribe\r\n$19\r\n__keyspace@0__:news\r\n:1\r\n";
 /// The notification of a SET.
 const SET: &str = "*3\r\n$7\r\nmessage\r\n$19\r\n__keyspace@0__:news\r\n$3\r\nset\r\n";
 
@@ -33,10 +36,7 @@ const CASES: &[Case] = &[
     Case {
         name: "a script",
         before: &[],
-        held: &[
-            (0, "EVAL \"return redis.call('INCR', KEYS[1])\" 1 script", ":1\r\n"),
-            (1, "GET script", "$1\r\n1\r\n"),
-        ],
+        held: &[(0, "EVAL \"return redis.call('INCR', KEYS[1])\" 1 n", ":1\r\n"), (1, "GET n", "$1\r\n1\r\n")],
     },
     Case {
         name: "a blocking pop",
@@ -50,11 +50,7 @@ const CASES: &[Case] = &[
     },
     Case {
         name: "Pub/Sub",
-        before: &[(
-            1,
-            "SUBSCRIBE __keyspace@0__:news",
-            "*3\r\n$9\r\nsubscribe\r\n$19\r\n__keyspace@0__:news\r\n:1\r\n",
-        )],
+        before: &[(1, "SUBSCRIBE __keyspace@0__:news", SUBSCRIBED)],
         held: &[(0, "SET news 1", "+OK\r\n"), (1, "", SET), (2, "SET news 2", "+OK\r\n"), (1, "", SET)],
     },
     Case {
@@ -162,12 +158,11 @@ fn check_choice(primary: &Server, replica: &Server) {
 
 #[test]
 fn no_client_learns_of_a_write_before_all_replicas_have_it() {
-    let follow = |of: &Server| of.replica(DURABLE);
     let primary = Server::configured(Make::Ours, DURABLE);
-    let replica = follow(&primary);
+    let replica = primary.replica(DURABLE);
     replica.await_link();
-    let chained = follow(&replica);
-    await_that("all servers are in the sync set", || primary.info("sync_repl_members") == "3");
+    let chained = replica.replica(DURABLE);
+    primary.await_info("sync_repl_members", "3");
     assert_eq!(chained.info("master_port"), primary.port().to_string(), "only replicas of the primary are members");
     let status = tool(&format!("status {}", primary.address()));
     assert!(status.out.contains("sync set of 3"), "{status}");
@@ -193,10 +188,7 @@ fn no_client_learns_of_a_write_before_all_replicas_have_it() {
 
 #[test]
 fn a_reply_whose_write_is_on_disk_goes_on_waiting_for_the_replica() {
-    let lines = format!("{DURABLE}\nappendonly yes\nappendfsync always");
-    let primary = Server::configured(Make::Ours, &lines);
-    let _replica = primary.replica(&lines);
-    await_that("writes are accepted", || matches!(primary.call(&["SET", "key", "value"]), Some(Reply::Simple(_))));
+    let [primary, _replica] = shard(&format!("{DURABLE}\n{ALWAYS}"));
     let mut talk = primary.wire();
     for number in 1..=50 {
         talk.ask("INCR counter", &format!(":{number}\r\n"));
@@ -233,16 +225,8 @@ fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
 /// The source's bus hears nothing, so it doesn't learn that the target has taken the slot.
 #[test]
 fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
-    let lines = format!("{DURABLE}\nenable-debug-command yes\ncluster-enabled yes");
-    let node = |_| Server::configured(Make::Ours, &format!("{lines}\ncluster-port {}", free_port()));
-    let nodes: Vec<Server> = (0..6).map(node).collect();
-    cluster::create(&nodes, 1);
-    let source = &nodes[0];
-    let target = &nodes[1];
-    let is_whole =
-        |node: &Server| node.info("sync_repl_members") == "2" && node.info("sync_repl_wait_reason") == "none";
-    await_that("both shards are whole", || is_whole(source) && is_whole(target));
-    let replica = nodes.iter().find(|node| node.info("master_port") == target.port().to_string()).unwrap();
+    let nodes = cluster(3, 6, STUCK);
+    let [source, target, _, _, replica, _] = &nodes[..] else { unreachable!() };
     let id = target.id();
     let has_slot = || target.ask("CLUSTER NODES").contains(" 3300 ");
     let mut operator = source.wire();
@@ -281,30 +265,8 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
 fn a_leader_that_is_told_to_follow_its_own_replica_leads_again() {
     let primary = Server::configured(Make::Ours, "sync-replication yes");
     let replica = primary.replica("sync-replication yes");
-    await_that("the shard accepts writes", || primary.try_ask("SET key before") == "OK");
+    set(&primary, "key", "before");
     primary.order(&replica.replicaof());
     await_that("the primary leads again", || primary.is_primary() && primary.try_ask("SET key after") == "OK");
     await_data("the replica has the write", || replica.try_ask("GET key") == "after");
-}
-
-#[test]
-fn a_log_keeps_its_term_beside_the_votes_of_a_later_one() {
-    let lines = "sync-replication yes\nappendonly yes\nappendfsync always";
-    let mut primary = Server::configured(Make::Ours, lines);
-    let mut replica = primary.replica(lines);
-    await_that("the primary leads", || primary.ask("SET key 1") == "OK");
-    let log = primary.directory().join("appendonlydir");
-    let old_log = Vec::from_iter(
-        log.read_dir().unwrap().flatten().map(|file| (file.path(), std::fs::read(file.path()).unwrap())),
-    );
-    primary.restart();
-    await_that("the primary leads again", || primary.ask("SET key 2") == "OK");
-    await_that("the replica has the new term", || replica.figure("sync_repl_log_term") > 1);
-    replica.kill();
-    primary.kill();
-    for (path, bytes) in old_log {
-        std::fs::write(path, bytes).unwrap();
-    }
-    primary.spawn();
-    primary.await_info("sync_repl_log_term", "1");
 }

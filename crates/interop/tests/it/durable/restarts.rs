@@ -115,9 +115,8 @@ fn members_keep_their_writes_from_a_primary_without_the_directive_until_they_lea
     set(&primary, "new", "1");
     primary.kill();
     member.order(&plain.replicaof());
-    await_that("the member decides", || {
-        member.info("master_link_error").contains("without sync-replication") || keys(&member) < 2
-    });
+    let refuses = || member.info("master_link_error").contains("without sync-replication");
+    await_that("the member decides", || refuses() || keys(&member) < 2);
     assert_eq!(keys(&member), 2);
 
     member.order("SYNCSET LEAVE");
@@ -200,32 +199,6 @@ fn a_restarted_member_shows_sentinels_its_offset_although_no_primary_confirms_it
     await_that("it shows its offset", || {
         let offset = replica.info("slave_repl_offset");
         offset.parse().is_ok_and(|offset: u64| offset > 0) && offset == replica.info("master_repl_offset")
-    });
-}
-
-#[test]
-fn a_disk_from_before_the_replicas_joined_does_not_overrule_them() {
-    let mut primary = durable(ALWAYS);
-    primary.order("SYNCSET FORCE");
-    set(&primary, "order", "new");
-    let names = ["sync-set.conf", "sync-set.proof", "appendonlydir/appendonly.aof.1.incr.aof"];
-    let old_files = names.map(|name| primary.read(name));
-    let replicas = [(); 2].map(|()| primary.replica(&format!("{DURABLE}\n{ALWAYS}")));
-    await_members(&primary, 3);
-    await_that("the replicas are complete", || replicas.iter().all(is_complete));
-    // The primary counts a member before it has told the others. Until then, the replicas alone are no majority.
-    await_that("the replicas know all voters", || replicas.iter().all(|replica| voters(replica) == 3));
-    set(&primary, "order", "paid");
-    primary.kill();
-    for (name, text) in names.iter().zip(old_files) {
-        std::fs::write(primary.directory().join(name), text).unwrap();
-    }
-    await_that("the replicas pause between their attempts", || {
-        replicas.iter().all(|replica| replica.info("master_link_down_since_seconds").parse().unwrap_or(0) >= 4)
-    });
-    primary.restart();
-    await_data("a primary has the acknowledged write", || {
-        replicas.iter().any(|server| server.is_primary() && server.try_ask("GET order") == "paid")
     });
 }
 

@@ -57,12 +57,8 @@ fn servers_that_stand_still_in_turns_only_delay_replies() {
                  kill -STOP $1; kill -CONT $0; sleep 0.1; done; kill -CONT $1";
     let mut limit = Command::new("sh").args(["-c", turns, &first, &second]).stdout(Stdio::piped()).spawn().unwrap();
     let rounds = BufReader::new(limit.stdout.take().unwrap()).lines();
-    let primary = &primary;
     // Each round has a new client, because one that waits is not refused any more.
-    let replies: Vec<String> = std::thread::scope(|scope| {
-        let writers: Vec<_> = rounds.map(|_| scope.spawn(move || primary.try_ask("SET order paid"))).collect();
-        writers.into_iter().map(|writer| writer.join().unwrap()).collect()
-    });
+    let replies = side_by_side(rounds, |_| primary.try_ask("SET order paid"));
     limit.wait().unwrap();
     assert_eq!(replies, ["OK"; 12]);
 }
@@ -91,13 +87,12 @@ fn the_time_in_which_the_machine_is_suspended_counts() {
 
 /// Waits until a replica is seldom asked to renew the lease.
 fn await_idleness(replica: &Server) {
-    let votes = || replica.info("cmdstat_syncset|vote").split(['=', ',']).nth(1).unwrap().parse::<u32>().unwrap();
-    let mut last = (Instant::now(), votes());
-    await_that("a renewal comes after a long pause", || {
-        let seen = (Instant::now(), votes());
-        let is_seldom = seen.0 - last.0 > Duration::from_millis(120) && seen.1 == last.1;
-        last = if seen.1 == last.1 { last } else { (Instant::now(), seen.1) };
-        is_seldom
+    await_that("the replica is asked for no vote in 120 ms", || {
+        let votes = replica.calls("syncset|vote");
+        let began = Instant::now();
+        let has_voted = || replica.calls("syncset|vote") != votes;
+        await_that("it votes or rests", || has_voted() || began.elapsed() > Duration::from_millis(120));
+        votes > 0 && !has_voted()
     });
 }
 

@@ -3,12 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
+use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::sentinels::QUICK;
-use quorate_interop::{Hosts, Server, Talk, Traffic, await_data, await_that, connect, fake, free_port, tool};
+use quorate_interop::writers::{Plan, Writers};
+use quorate_interop::{Hosts, Server, Talk, await_data, await_that, fake, free_port, side_by_side, tool};
 
-use crate::durable::{is_complete, members, voters};
+use super::{is_complete, members, set, voters};
 
 const SYNC: &str = "sync-replication yes";
 
@@ -26,83 +27,76 @@ fn pair(witness: u16) -> [Server; 2] {
     [primary, replica]
 }
 
-/// Kills the primary while a client counts there. Returns the last number that the client has seen.
-fn kill_while_counting(primary: &mut Server) -> i64 {
-    let port = primary.port();
-    let counter = |_, traffic: &Traffic| {
-        let mut client = connect(port);
-        let mut seen = 0;
-        while traffic.goes_on()
-            && let Ok(Reply::Int(number)) = client.call(&["INCR", "counter"])
-        {
-            seen = number;
-            traffic.step();
-        }
-        seen
-    };
-    let seen = Traffic::during(1, counter, |traffic| {
-        traffic.await_steps(500);
-        primary.kill();
-    });
-    seen[0]
+/// A primary and a replica under one Sentinel, which votes.
+fn watched(server_lines: &str, lines: &str) -> Hosts {
+    let hosts = Hosts::watched_with(&[Ours; 2], &format!("{SYNC}\n{server_lines}"), &[Ours], lines).unwrap();
+    await_witness(&hosts[0], &hosts[1]);
+    hosts
 }
 
-/// Waits until the new primary answers, and compares its data with the last acknowledged write.
-fn assert_has_all(server: &Server, acknowledged: i64) {
-    let mut found = String::new();
-    await_that("the new primary answers", || {
-        found = server.try_ask("GET counter");
-        found == "nil" || found.parse::<i64>().is_ok()
-    });
-    // The last write may have reached the replica without its reply.
-    assert!([0, 1].iter().any(|more| found == (acknowledged + more).to_string()), "{found} instead of {acknowledged}");
+/// A primary, a replica, and a server without `sync-replication` that votes for them.
+fn trio() -> [Server; 3] {
+    let witness = Server::configured(Ours, "");
+    let [primary, replica] = pair(witness.port());
+    await_witness(&primary, &replica);
+    [primary, replica, witness]
+}
+
+/// Kills the primary while a client writes there.
+fn kill_under_writes(primary: &mut Server) -> Writers {
+    let mut writers = Writers::start([Plan::new(Directory::of(Discovery::Pinned, [&*primary]), "orders")]);
+    writers.await_more(500);
+    primary.kill();
+    writers.finish();
+    writers
+}
+
+/// Waits until the new primary answers. It must have all acknowledged writes, and take the next one.
+fn assert_has_all(server: &Server, mut writers: Writers) {
+    await_that("the new primary answers", || server.try_ask("SCARD orders").parse::<u64>().is_ok());
+    writers.require_at(server);
     server.order("SET key value");
 }
 
 #[test]
 fn a_dead_replica_stops_writes_for_less_than_half_a_second() {
-    let mut deployment = Hosts::watched_with(&[Ours; 2], SYNC, &[Ours], "").unwrap();
+    let mut deployment = watched("", "");
     let mut stops = Vec::new();
     // A busy machine may delay a single round.
     while stops.len() < 3 && !stops.iter().any(|stop| *stop < Duration::from_millis(500)) {
-        await_witness(&deployment.servers[0], &deployment.servers[1]);
-        let mut client = deployment.servers[0].connect();
+        await_witness(&deployment[0], &deployment[1]);
+        let mut client = deployment[0].connect();
         client.order("SET key before");
-        deployment.servers[1].kill();
+        deployment[1].kill();
         let killed = Instant::now();
         client.order("SET key after");
         stops.push(killed.elapsed());
-        deployment.servers[1].restart();
+        deployment[1].restart();
     }
     assert!(stops.iter().any(|stop| *stop < Duration::from_millis(500)), "writes stopped for {stops:?}");
 }
 
 #[test]
 fn a_sentinel_replaces_a_dead_primary_and_no_acknowledged_write_is_lost() {
-    let mut deployment = Hosts::watched_with(&[Ours; 2], SYNC, &[Ours], QUICK).unwrap();
-    await_witness(&deployment.servers[0], &deployment.servers[1]);
-    let old = deployment.servers[0].port();
-    let acknowledged = kill_while_counting(&mut deployment.servers[0]);
-    let next = deployment.await_successor(old);
-    assert_has_all(&deployment.servers[next], acknowledged);
+    let mut deployment = watched("", QUICK);
+    let writers = kill_under_writes(&mut deployment[0]);
+    assert_has_all(&deployment[deployment.await_successor(deployment[0].port())], writers);
 }
 
 #[test]
 fn sentinels_need_no_timeout_to_name_the_replica_that_an_operator_has_promoted() {
     let patient = "sentinel down-after-milliseconds mymaster 600000";
-    let deployment = Hosts::watched_with(&[Ours; 2], SYNC, &[Ours], patient).unwrap();
-    await_witness(&deployment.servers[0], &deployment.servers[1]);
-    deployment.servers[0].order("SET counter 7");
-    deployment.servers[1].order("REPLICAOF NO ONE");
-    assert_eq!(deployment.await_successor(deployment.servers[0].port()), 1);
-    assert_has_all(&deployment.servers[1], 7);
+    let deployment = watched("", patient);
+    deployment[0].order("SET counter 7");
+    deployment[1].order("REPLICAOF NO ONE");
+    assert_eq!(deployment.await_successor(deployment[0].port()), 1);
+    await_that("the new primary answers", || deployment[1].try_ask("EXISTS counter").parse::<u64>().is_ok());
+    assert_eq!(deployment[1].ask("INCR counter"), "8");
 }
 
 #[test]
 fn a_server_without_sync_replication_votes_if_it_is_named_and_is_reported_while_it_is_dead() {
-    let mut witness = Server::configured(Ours, "");
-    let [mut primary, replica] = pair(witness.port());
-    await_witness(&primary, &replica);
+    let [mut primary, replica, mut witness] = trio();
     let obstacle = || primary.info("sync_repl_obstacle");
     let name = witness.address().to_string();
     witness.kill();
@@ -112,9 +106,9 @@ fn a_server_without_sync_replication_votes_if_it_is_named_and_is_reported_while_
 
     // It still knows the membership after a restart.
     witness.restart();
-    let acknowledged = kill_while_counting(&mut primary);
+    let writers = kill_under_writes(&mut primary);
     replica.order("REPLICAOF NO ONE");
-    assert_has_all(&replica, acknowledged);
+    assert_has_all(&replica, writers);
     assert!(witness.try_ask("SYNCSET INFO").starts_with("ERR sync-replication is off"));
 }
 
@@ -151,12 +145,11 @@ fn votes_keep_their_place_among_other_replies() {
 
 #[test]
 fn servers_log_in_to_a_sentinel_with_the_password_that_it_has_for_them() {
-    let server_lines = format!("{SYNC}\nmasteruser rep\nmasterauth secret\nuser rep on >secret ~* &* +@all");
+    let server_lines = "masteruser rep\nmasterauth secret\nuser rep on >secret ~* &* +@all";
     // Without a login, nobody gets a vote.
     let lines = "user default on nopass resetchannels -@all +ping +sentinel +client|list\n\
                  sentinel auth-user mymaster rep\nsentinel auth-pass mymaster secret";
-    let deployment = Hosts::watched_with(&[Ours; 2], &server_lines, &[Ours], lines).unwrap();
-    await_witness(&deployment.servers[0], &deployment.servers[1]);
+    let deployment = watched(server_lines, lines);
     let sentinel = &deployment.sentinels[0];
     assert!(sentinel.ask("SYNCSET HELP").starts_with("NOPERM"));
     assert!(sentinel.ask("CLIENT LIST").contains("user=quorate-server"));
@@ -202,9 +195,7 @@ fn a_sentinel_that_knows_no_votes_is_left_alone() {
 
 #[test]
 fn a_client_that_has_found_a_primary_gets_no_data_from_it_as_a_replica() {
-    let witness = Server::configured(Ours, "");
-    let [primary, replica] = pair(witness.port());
-    await_witness(&primary, &replica);
+    let [primary, replica, _witness] = trio();
     let mut client = primary.connect();
     client.call(&["ROLE"]).unwrap();
     replica.order("REPLICAOF NO ONE");
@@ -215,17 +206,13 @@ fn a_client_that_has_found_a_primary_gets_no_data_from_it_as_a_replica() {
 
 #[test]
 fn an_old_primary_follows_the_leader_only_after_it_has_loaded_its_dataset() {
-    let witness = Server::configured(Ours, "");
-    let [mut primary, replica] = pair(witness.port());
-    await_witness(&primary, &replica);
-    for number in 0..50 {
-        primary.order(&format!("SET {number} {}", "x".repeat(2000)));
-    }
+    let [mut primary, replica, _witness] = trio();
+    primary.connect().fill(1, (0..50).map(|number| format!("SET {number} {}", "x".repeat(2000))));
     primary.order("CONFIG SET key-load-delay 10000 loading-process-events-interval-bytes 1024 rdbcompression no");
     primary.order("CONFIG REWRITE; SAVE");
     primary.kill();
     replica.order("REPLICAOF NO ONE");
-    await_that("the replica leads", || replica.try_ask("SET key value") == "OK");
+    set(&replica, "key", "value");
     primary.restart();
     await_witness(&replica, &primary);
     let log = primary.log();
@@ -235,9 +222,8 @@ fn an_old_primary_follows_the_leader_only_after_it_has_loaded_its_dataset() {
 #[test]
 fn a_sentinel_takes_back_a_server_that_returns_as_a_primary_without_its_directory() {
     let quick = "sentinel down-after-milliseconds mymaster 1000";
-    let mut deployment = Hosts::watched_with(&[Ours; 2], SYNC, &[Ours], quick).unwrap();
-    let [primary, replica] = &mut deployment.servers[..] else { unreachable!("there are two") };
-    await_witness(primary, replica);
+    let mut deployment = watched("", quick);
+    let replica = &mut deployment[1];
     replica.kill();
     std::fs::remove_file(replica.directory().join("sync-set.conf")).unwrap();
     replica.edit(|text| text.replace("replicaof", "# replicaof"));
@@ -248,13 +234,12 @@ fn a_sentinel_takes_back_a_server_that_returns_as_a_primary_without_its_director
 #[test]
 fn a_sentinel_of_redis_replaces_a_primary_that_returns_empty_after_a_long_time() {
     let slow = "sentinel down-after-milliseconds mymaster 20000\nsentinel failover-timeout mymaster 2000";
-    let Some(Hosts { mut servers, mut sentinels, .. }) = Hosts::watched_with(&[Ours; 3], SYNC, &[Redis], slow) else {
-        return;
-    };
-    let ([primary, replicas @ ..], [sentinel]) = (&mut servers[..], &mut sentinels[..]) else { unreachable!() };
+    let Some(mut hosts) = Hosts::watched_with(&[Ours; 3], SYNC, &[Redis], slow) else { return };
+    let (primary, replicas) = hosts.servers.split_first_mut().unwrap();
+    let sentinel = &mut hosts.sentinels[0];
     await_that("all servers are members", || members(primary) == 3);
     sentinel.kill();
-    let acknowledged = kill_while_counting(primary);
+    let writers = kill_under_writes(primary);
     // The Sentinel's limit is ten times `down-after-milliseconds`.
     let down_for = |replica: &Server| replica.info("master_link_down_since_seconds").parse().ok();
     await_that("the replicas seem outdated", || replicas.iter().all(|replica| down_for(replica) >= Some(5)));
@@ -268,17 +253,13 @@ fn a_sentinel_of_redis_replaces_a_primary_that_returns_empty_after_a_long_time()
     sentinel.restart();
     let successor = || replicas.iter().find(|replica| replica.try_ask("SET key value") == "OK");
     await_that("a replica leads", || successor().is_some());
-    assert_has_all(successor().unwrap(), acknowledged);
+    assert_has_all(successor().unwrap(), writers);
 }
 
 #[test]
 fn a_node_of_a_cluster_that_takes_over_without_all_writes_gives_the_slots_back() {
-    take_over_without_all_writes(|_| ());
-}
-
-#[test]
-fn a_node_that_takes_over_a_shard_which_it_has_not_joined_gives_the_slots_back() {
-    take_over_without_all_writes(|replica| replica.order("SYNCSET LEAVE"));
+    // The second node has not even joined the shard.
+    side_by_side([|_| (), |replica| replica.order("SYNCSET LEAVE")] as [fn(&Server); 2], take_over_without_all_writes);
 }
 
 #[test]
@@ -321,13 +302,13 @@ fn a_member_that_restarts_without_data_gets_them_from_an_idle_or_waiting_primary
         let lines = format!("{SYNC}\nmin-sync-replicas {minimum}\nrepl-ping-replica-period 3600");
         let primary = Server::configured(Ours, &lines);
         let mut replica = primary.replica(&lines);
-        await_that("the shard accepts writes", || primary.try_ask("SET key old") == "OK");
+        set(&primary, "key", "old");
         await_that("the replica answers", || replica.try_ask("GET key") == "old");
         replica.kill();
         let _ = std::fs::remove_file(replica.file().with_file_name("dump.rdb"));
         replica.restart();
         await_data("it has the data again", || replica.try_ask("GET key") == "old");
         await_that("it is a member", || members(&primary) == 2);
-        await_that("writes go on", || primary.try_ask("SET key new") == "OK");
+        set(&primary, "key", "new");
     }
 }
