@@ -6,7 +6,6 @@
 
 mod command;
 mod node;
-mod signals;
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -20,11 +19,6 @@ const TTL: Duration = Duration::from_secs(10);
 const CONTENTION_LIMIT: Duration = Duration::from_secs(300);
 const CONTENDERS: u64 = 4;
 
-/// `QUORATE_SECTIONS` sets the number of critical sections. `cargo xtask long` raises it.
-fn sections() -> u64 {
-    setting("QUORATE_SECTIONS", 1000)
-}
-
 fn others() -> Vec<(&'static str, Command)> {
     let redlock_py = peers::python("redlock", "redlock_py.py").map(|program| ("redlock-py", program));
     let redlock_js = peers::node("redlock", "redlock.js").map(|program| ("redlock of npm", program));
@@ -33,24 +27,22 @@ fn others() -> Vec<(&'static str, Command)> {
 
 #[test]
 fn nobody_meets_anybody_inside_over_real_servers() {
-    let servers: Vec<Server> = (0..6).map_while(|_| Server::of(Make::Redis, &[])).collect();
-    if servers.len() == 6 {
-        contend(&servers);
-    }
+    contend(Make::Redis, &[]);
 }
 
 #[test]
 fn nobody_meets_anybody_inside_over_ours() {
-    let servers: Vec<Server> = (0..6).map(|_| Server::start(&["--io-threads", "1"])).collect();
-    contend(&servers);
+    contend(Make::Ours, &["--io-threads", "1"]);
 }
 
-fn contend(servers: &[Server]) {
+fn contend(make: Make, options: &[&str]) {
+    let Some(servers) = (0..6).map(|_| Server::of(make, options)).collect::<Option<Vec<_>>>() else { return };
     let (witness, nodes) = servers.split_first().unwrap();
     let ports: Vec<String> = nodes.iter().map(|node| node.port().to_string()).collect();
     let others = others();
     let parties = others.len() as u64 + 1;
-    let share = sections().div_ceil(parties).next_multiple_of(CONTENDERS);
+    // `cargo xtask long` raises the number of critical sections.
+    let share = setting("QUORATE_SECTIONS", 1000).div_ceil(parties).next_multiple_of(CONTENDERS);
     let started = Instant::now();
     let arguments = [&[witness.port().to_string(), share.to_string()], &ports[..]].concat();
     let start = |(name, mut program): (_, Command)| (name, Process::start(program.args(&arguments)));

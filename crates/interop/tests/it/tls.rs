@@ -15,8 +15,11 @@ use quorate_interop::{
 };
 use quorate_stdx::Rng;
 
-fn start(authority: &Authority, more: &[&str]) -> (Server, u16) {
-    authority.start(Make::Ours, more).unwrap()
+/// Starts a server with a CA of its own. Returns its TLS port too.
+fn start(more: &[&str]) -> (Authority, Server, u16) {
+    let authority = Authority::with_both();
+    let (server, port) = authority.start(Make::Ours, more).unwrap();
+    (authority, server, port)
 }
 
 /// Whether the port serves a client with a certificate of this authority.
@@ -30,9 +33,8 @@ fn redis_cli_is_served_with_a_certificate_and_refused_without() {
     if !is_redis_installed() {
         return;
     }
-    let authority = Authority::with_both();
     let stranger = Authority::with_both();
-    let (_server, port) = start(&authority, &[]);
+    let (authority, _server, port) = start(&[]);
     let cli = |flags: &str, request: &str| {
         Ran::of(Command::new("redis-cli").args(format!("-p {port} {flags} {request}").split(' '))).said()
     };
@@ -49,8 +51,7 @@ fn redis_cli_is_served_with_a_certificate_and_refused_without() {
 
 #[test]
 fn large_values_and_many_requests_at_once_go_through_as_they_are() {
-    let authority = Authority::with_both();
-    let (server, port) = start(&authority, &[]);
+    let (authority, server, port) = start(&[]);
     let mut client = authority.connect(port).unwrap();
     let value: Vec<u8> = (0..9_000_000_u32).map(|number| (number.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     assert_eq!(client.call(&[b"SET".as_slice(), b"large", &value]).unwrap(), Reply::Simple(b"OK".to_vec()));
@@ -74,8 +75,7 @@ fn large_values_and_many_requests_at_once_go_through_as_they_are() {
 
 #[test]
 fn a_port_for_tls_alone_can_be_opened_moved_and_closed() {
-    let authority = Authority::with_both();
-    let (server, port) = start(&authority, &[]);
+    let (authority, server, port) = start(&[]);
     let mut client = authority.connect(port).unwrap();
     client.order("CONFIG SET port 0");
     assert!(TcpStream::connect(server.address()).is_err(), "the old port must be closed");
@@ -94,9 +94,8 @@ fn a_port_for_tls_alone_can_be_opened_moved_and_closed() {
 
 #[test]
 fn certificates_are_exchanged_while_the_server_runs_and_bad_ones_are_refused() {
-    let authority = Authority::with_both();
     let next = Authority::with_both();
-    let (_server, port) = start(&authority, &[]);
+    let (authority, _server, port) = start(&[]);
     let mut early = authority.connect(port).unwrap();
     assert_eq!(early.ask("PING"), "PONG");
     assert!(!serves(port, &next));
@@ -122,8 +121,7 @@ fn certificates_are_exchanged_while_the_server_runs_and_bad_ones_are_refused() {
 
 #[test]
 fn what_is_not_tls_is_turned_away_and_holds_nothing() {
-    let authority = Authority::with_both();
-    let (server, port) = start(&authority, &[]);
+    let (authority, server, port) = start(&[]);
     let mut rng = Rng::new(7);
     for round in 0..200_u64 {
         let mut wire = Wire::to(localhost(port));
@@ -147,8 +145,7 @@ fn what_is_not_tls_is_turned_away_and_holds_nothing() {
 
 #[test]
 fn who_does_not_get_through_the_handshake_is_let_go_and_keeps_nobody_waiting() {
-    let authority = Authority::with_both();
-    let (server, port) = start(&authority, &["--tls-handshake-timeout", "1", "--network-threads", "1"]);
+    let (authority, server, port) = start(&["--tls-handshake-timeout", "1", "--network-threads", "1"]);
     let mut idle = authority.connect(port).unwrap();
     assert_eq!(idle.ask("PING"), "PONG");
     let mut slow: Vec<Wire> = (0..60).map(|_| Wire::to(localhost(port))).collect();
@@ -176,9 +173,7 @@ fn follows(authority: &Authority, (primary, port): &(Server, u16), (replica, own
     write(2000);
     replica.await_link();
     write(4000);
-    await_data("the replica has all writes", || {
-        primary.info("master_repl_offset") == replica.info("slave_repl_offset")
-    });
+    await_data("the replica has all", || primary.info("master_repl_offset") == replica.info("slave_repl_offset"));
     assert_eq!(replica.connect().must("DEBUG DIGEST"), primary.connect().must("DEBUG DIGEST"));
     assert_eq!(primary.ask("WAIT 1 30000"), "1", "the replica must acknowledge the writes");
     let line = primary.info("slave0");
@@ -191,7 +186,7 @@ const FOLLOWS: [&str; 6] =
 #[test]
 fn a_replica_of_ours_follows_ours_and_a_real_one_both_ways_over_tls() {
     let authority = Authority::with_both();
-    let ours = || start(&authority, &FOLLOWS);
+    let ours = || authority.start(Make::Ours, &FOLLOWS).unwrap();
     follows(&authority, &ours(), &ours());
     let Some(theirs) = authority.start(Make::Redis, &FOLLOWS) else { return };
     let first = ours();
@@ -202,8 +197,7 @@ fn a_replica_of_ours_follows_ours_and_a_real_one_both_ways_over_tls() {
 
 #[test]
 fn a_link_that_is_to_be_encrypted_is_never_plain() {
-    let authority = Authority::with_both();
-    let (replica, _) = start(&authority, &FOLLOWS);
+    let (_authority, replica, _) = start(&FOLLOWS);
     let (primary, address) = fake::listen();
     replica.order(&format!("REPLICAOF 127.0.0.1 {}", address.port()));
     for _ in 0..2 {
@@ -235,9 +229,8 @@ fn without_what_it_takes_a_server_does_not_start() {
 
 #[test]
 fn the_timeout_for_idle_clients_ends_no_handshake() {
-    let authority = Authority::with_both();
-    let (server, port) =
-        start(&authority, &["--timeout", "1", "--tls-handshake-timeout", "600", "--network-threads", "1"]);
+    let (authority, server, port) =
+        start(&["--timeout", "1", "--tls-handshake-timeout", "600", "--network-threads", "1"]);
     let slow = std::net::TcpStream::connect(localhost(port)).unwrap();
     let mut idle = authority.connect(port).unwrap();
     assert!(idle.receive().is_err());
@@ -246,8 +239,7 @@ fn the_timeout_for_idle_clients_ends_no_handshake() {
 
 #[test]
 fn the_sessions_of_closed_connections_do_not_count_for_eviction() {
-    let authority = Authority::with_both();
-    let (server, port) = authority.start(Make::Ours, &[]).unwrap();
+    let (authority, server, port) = start(&[]);
     let before = server.figure("mem_not_counted_for_evict");
     for _ in 0..20 {
         authority.connect(port).unwrap().call(&["PING"]).unwrap();

@@ -1,10 +1,14 @@
 //! Tests `quorate lock` as scripts use it: the environment and exit status of the command, and a lock that is not free
-//! or gets lost.
+//! or gets lost. The command never runs beside the next holder, whatever happens to `quorate lock`.
 
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
+use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::addresses;
-use quorate_interop::{Make, Process, Ran, Server, await_that, binary, quorate};
+use quorate_interop::harness::runs::in_parallel;
+use quorate_interop::{Make, Process, Ran, Server, await_that, binary, quorate, tool};
 
 /// Prepares `quorate lock`. The variable lists these servers.
 fn prepare(variable: &str, servers: &[&Server], line: &str) -> Command {
@@ -47,11 +51,8 @@ fn each_reason_to_run_nothing_has_its_status() {
     let run = |line: &str| Ran::of(&mut lock(&servers, line));
     let mut holder = Process::start(&mut lock(&servers, "r -- sleep 60"));
     await_that("a client holds the lock", || run("status r").is_ok());
-    let refused = run("r --wait 0 -- true");
-    assert!(
-        refused.code == Some(120) && refused.errors.contains("2 are needed") && refused.errors.contains(" no"),
-        "{refused}"
-    );
+    let Ran { code, errors, .. } = run("r --wait 0 -- true");
+    assert!(code == Some(120) && errors.contains("2 are needed") && errors.contains(" no"), "{code:?}: {errors}");
     // A `quorate lock` that gets SIGTERM ends its command and releases the lock.
     holder.signal("-TERM");
     assert_eq!(holder.await_end(), Some(128 + 15));
@@ -84,11 +85,7 @@ fn a_command_whose_lock_is_lost_is_ended() {
 
 #[test]
 fn a_lock_on_a_durable_shard_outlives_its_primary() {
-    const DURABLE: &str = "sync-replication yes";
-    let primary = Server::configured(Make::Ours, DURABLE);
-    let replicas = [(); 2].map(|()| primary.replica(DURABLE));
-    primary.await_info("sync_repl_members", "3");
-    await_that("the successor knows that it has all writes", || crate::durable::is_complete(&replicas[0]));
+    let [primary, replicas @ ..] = crate::durable::shard::<3>("");
     let lock = |line: &str| prepare("QUORATE_LOCK_SHARD", &[&replicas[0], &primary, &replicas[1]], line);
     let run = |line: &str| Ran::of(&mut lock(line));
     let token = || run("r -- printenv FENCING_TOKEN").must().trim().parse::<u64>().unwrap();
@@ -140,4 +137,70 @@ fn servers_without_files_may_restart_in_turn_between_two_extensions() {
         servers[index].restart();
         await_that("the returned server has the lock", || has_lock(&servers[index]));
     }
+}
+
+/// Runs a script under the lock. Returns `quorate lock`, and a function that reads the script's next line.
+fn hold(servers: &[Server], options: &str, script: &str) -> (Process, impl FnMut() -> String + use<>) {
+    let mut command = quorate(&format!("lock --nodes {} {options} --", addresses(servers).join(",")));
+    let mut holder = Process::start(command.args(["sh", "-c", script]).process_group(0).stdout(Stdio::piped()));
+    let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines();
+    (holder, move || lines.next().expect("the script runs").unwrap())
+}
+
+/// The letter of a process' state; `None` if it has ended.
+fn state(pid: &str) -> Option<char> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    text.rsplit_once(") ")?.1.chars().next().filter(|state| !"ZX".contains(*state))
+}
+
+#[test]
+fn the_command_has_ended_when_the_next_holder_begins() {
+    let servers = [Server::start(&[])];
+    // The process that counts is a child of the command, and only KILL ends it.
+    let stubborn = "trap '' TERM TSTP; sleep 100 & echo $!; wait";
+    let play = |signal: &str| {
+        let (mut holder, mut next_line) = hold(&servers, &format!("{signal} --ttl 3s"), stubborn);
+        let pid = next_line();
+        holder.signal(&format!("-{signal}"));
+        let look = format!("cat /proc/{pid}/status 2>/dev/null; true");
+        let seen = Ran::of(lock(&servers, &format!("{signal} --wait 60s -- sh -c")).arg(look)).must();
+        assert!(!seen.contains("(sleeping)") && !seen.contains("(stopped)"), "after {signal}: {seen}");
+        if matches!(signal, "STOP" | "TSTP") {
+            holder.signal("-CONT");
+            assert_eq!(holder.await_end(), Some(121), "{signal}");
+        }
+    };
+    in_parallel(4, vec!["KILL", "STOP", "TSTP", "VTALRM"], play);
+}
+
+#[test]
+fn signals_reach_the_command_and_leave_it_the_lock() {
+    let servers = [Server::start(&[])];
+    // The shell counts by itself. The signals go to its whole group, and would end `seq`.
+    let script = "for s in USR1 USR2 ALRM; do trap \"echo $s\" $s; done; i=0; echo $$; \
+                  while [ $((i += 1)) -le 600 ]; do sleep .1; done 2>&-";
+    let (mut holder, mut next_line) = hold(&servers, "r --ttl 10m", script);
+    let pid = next_line();
+    holder.signal("-TSTP");
+    let wrapper = holder.id().to_string();
+    // A shell stays in the state D if its child was stopped before the exec.
+    await_that("both are stopped", || state(&wrapper) == Some('T') && matches!(state(&pid), Some('T' | 'D')));
+    holder.signal("-CONT");
+    for signal in ["USR1", "USR2", "ALRM"] {
+        holder.signal(&format!("-{signal}"));
+        assert_eq!(next_line(), signal);
+    }
+    Ran::of(&mut lock(&servers, "r --wait 0 -- true")).require(120, "");
+    holder.signal("-TERM");
+    assert_eq!(holder.await_end(), Some(128 + 15));
+}
+
+#[test]
+fn a_lock_is_taken_over_tls() {
+    let authority = Authority::with_both();
+    let (_server, port) = authority.start(Make::Ours, &[]).unwrap();
+    let [trusted, certificate, key] = ["ca.crt", "client.crt", "client.key"].map(|name| authority.path(name));
+    let lock = format!("lock r --nodes rediss://127.0.0.1:{port} --cert {certificate} --key {key}");
+    tool(&format!("{lock} --cacert {trusted} -- true")).must();
+    assert_eq!(tool(&format!("{lock} -- true")).code, Some(122), "the system does not know this authority");
 }

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use quorate_interop::peers::{node, python};
 use quorate_interop::{Make, Process, Server, Talk, assert_in_time, await_that, examples, repository, tool};
 
+use crate::cluster::order_all;
+
 /// A JVM compiles its program first.
 const START_TIMEOUT: Duration = Duration::from_secs(240);
 
@@ -82,9 +84,7 @@ fn require_one_holder(program: Option<Command>) {
     let attempts = count("held") + count("refused");
     await_that("more rivals have tried", || count("held") + count("refused") >= attempts + 3);
     assert_eq!(count("held"), 1, "the lock is held twice");
-    for server in &servers[..2] {
-        server.order("CONFIG SET lock-quarantine 0");
-    }
+    order_all(&servers[..2], "CONFIG SET lock-quarantine 0");
     await_that("only the quarantine has kept the rivals out", || count("held") > 1);
 }
 

@@ -3,6 +3,7 @@
 
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::certificates::Authority;
+use quorate_interop::cluster::join;
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, free_port, is_redis_installed, shown, tool};
 
@@ -61,31 +62,20 @@ fn a_real_sentinel_and_a_real_server_take_part_over_tls() {
 /// Forms a cluster that encrypts all connections between its nodes, and returns each with its TLS port. The first ones get `slots`,
 /// and all others follow the last of these. Nodes of a make that is not installed are left out.
 pub(crate) fn form(authority: &Authority, makes: &[Make], slots: &[&str]) -> Vec<(Server, u16)> {
-    let buses = Vec::from_iter(makes.iter().map(|_| free_port()));
-    let start = |(make, bus): (&Make, &u16)| {
-        let options = format!("--cluster-enabled yes --cluster-port {bus} --tls-cluster yes --tls-replication yes");
-        authority.start(*make, &Vec::from_iter(options.split(' ')))
+    let start = |make: &Make| {
+        let options = format!("--cluster-enabled yes --cluster-port {} --tls-cluster yes", free_port());
+        authority.start(*make, &Vec::from_iter(options.split(' ').chain(["--tls-replication", "yes"])))
     };
-    let nodes = Vec::from_iter(makes.iter().zip(&buses).filter_map(start));
-    let servers = Vec::from_iter(nodes.iter().map(|(node, _)| node));
-    for (index, node) in servers.iter().enumerate() {
-        node.order(&format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1));
-        slots.get(index).inspect(|slots| node.order(&format!("CLUSTER ADDSLOTSRANGE {slots}")));
-        if index > 0 {
-            // With `tls-cluster`, nodes know each other by their TLS ports.
-            node.order(&format!("CLUSTER MEET 127.0.0.1 {} {}", nodes[0].1, buses[0]));
-        }
-    }
-    let knows_all = |text: String| text.lines().count() == nodes.len() && !text.contains("handshake");
-    await_that("all nodes know each other", || servers.iter().all(|node| knows_all(node.ask("CLUSTER NODES"))));
-    let (primaries, replicas) = servers.split_at(slots.len());
+    let (mut primaries, ports): (Vec<_>, Vec<_>) = makes.iter().filter_map(start).unzip();
+    let replicas = primaries.split_off(slots.len());
+    let mut nodes = join(primaries, slots);
     for replica in replicas {
-        replica.replicate(primaries[slots.len() - 1]);
+        replica.meet(&nodes[0]);
+        replica.replicate(&nodes[slots.len() - 1]);
+        nodes.push(replica);
     }
-    await_that("the cluster works, and the replicas follow", || {
-        servers.iter().all(|node| node.is_cluster_ok()) && replicas.iter().all(|node| node.is_linked())
-    });
-    nodes
+    nodes.await_agreement();
+    nodes.servers.into_iter().zip(ports).collect()
 }
 
 #[test]
@@ -107,9 +97,8 @@ fn a_cluster_whose_bus_is_encrypted_works_and_tells_each_client_the_ports_of_its
     run("cluster check").require(0, &format!("127.0.0.1:{tls}"));
     // One of the shards has no replica.
     let status = run("status");
-    for text in &[&format!("127.0.0.1:{tls}"), "degraded: 4 nodes"] {
-        status.require(1, text);
-    }
+    status.require(1, &format!("127.0.0.1:{tls}"));
+    status.require(1, "degraded: 4 nodes");
     second.connect().fill(100, (0..500).map(|number| format!("SET {{a}}{number} {number}")));
     second.migrate_slots(15495, 15495, first);
     await_data("the slot has moved", || first.ask("CLUSTER COUNTKEYSINSLOT 15495") == "500");
