@@ -1,13 +1,13 @@
 //! Runs SeaweedFS as an S3 server on the loopback interface, with one bucket and one pair of keys.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use quorate_archive::Archive;
 use serde_json::json;
 
-use crate::{Process, await_that, crash, deadline, free_port, http, peers};
+use crate::{Process, await_that, deadline, free_port, http, peers};
 
 pub const ACCESS_KEY: &str = "AKIAOFTHETEST";
 pub const SECRET_KEY: &str = "secret/of+the/test";
@@ -86,10 +86,8 @@ impl S3 {
         for (part, [port, grpc]) in PARTS.iter().zip(self.ports) {
             command.args([format!("-{part}.port={port}"), format!("-{part}.port.grpc={grpc}")]);
         }
-        let log = File::options().create(true).append(true).open(self.place.path().join("log"));
         command.current_dir(&self.place).env_clear().env("HOME", self.place.path());
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("the log can be opened"));
-        Process::start(&mut command)
+        Process::logged(&mut command, self.place.path().join("log"))
     }
 
     /// Kills the server if it runs, and starts it with the same ports and objects. That takes about 3 s.
@@ -123,9 +121,6 @@ impl Drop for S3 {
         // No option moves these sockets into our directory.
         for (_, path) in self.log().lines().filter_map(|line| line.split_once("gRPC also listening on Unix socket ")) {
             let _ = fs::remove_file(path);
-        }
-        if std::thread::panicking() {
-            crash::show_log("SeaweedFS", &self.log());
         }
     }
 }

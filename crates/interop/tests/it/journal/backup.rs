@@ -9,37 +9,17 @@ use quorate_interop::{Server, Talk as _, await_that, side_by_side};
 
 use super::bank::Layout::Spread;
 use super::bank::{Bank, audit, require};
-use super::site::{Site, await_equal};
-use super::tools::{Service, Tools};
+use super::site::{self, await_equal};
+use super::tools::{QUICK, Tools};
 use super::{drawn, now, size};
 
 /// On an idle machine, a restore ends at most this many milliseconds before the time that it was given.
 const EXACT: i64 = 50;
 
-/// The first and the last time that can be restored.
-pub(super) fn span(tools: &Tools, location: &str) -> Option<(i64, i64)> {
-    let list = tools.json(&format!("backup list {location}"));
-    let ranges = list["ranges"].as_array()?;
-    ranges.first()?["from_ms"].as_i64().zip(ranges.last()?["to_ms"].as_i64())
-}
-
-/// Waits until the backup has all writes up to now.
-#[track_caller]
-pub(super) fn await_upload(tools: &Tools, location: &str) {
-    let asked = now();
-    await_that("the backup is up to date", || span(tools, location).is_some_and(|(_, last)| last > asked));
-}
-
-fn start(tools: &Tools, source: &Site, location: &str, options: &str) -> Service {
-    let backup = tools.start(&format!("backup run {} {location} --dir spool{options}", source.address()));
-    await_upload(tools, location);
-    backup
-}
-
 #[test]
 fn large_values_of_each_type_come_back_whole() {
     let tools = Tools::new();
-    let source = Site::start(1, 0);
+    let source = site::start(1, 0);
     let mut client = source.connect(0);
     let text = "x".repeat(1000);
     for (key, command) in [("hash", "HSET"), ("fields", "HSET"), ("list", "RPUSH"), ("set", "SADD"), ("zset", "ZADD")] {
@@ -50,12 +30,12 @@ fn large_values_of_each_type_come_back_whole() {
     client.ask("XGROUP CREATE stream workers 0; XREADGROUP GROUP workers ada COUNT 5 STREAMS stream >");
     client.ask("XDEL stream 1-1 3-1 1000-1");
     client.ask("HEXPIRE fields 9000 FIELDS 3 1.5 500.5 999.5; EXPIRE set 9000; EXPIRE string 9000");
-    tools.must(&format!("backup take {} archive", source.address()));
+    tools.must(&format!("backup take {} archive", source.plain_address(0)));
 
-    let target = Site::start(1, 0);
-    let said = tools.must(&format!("backup restore archive {} --dry-run", target.address()));
+    let target = site::start(1, 0);
+    let said = tools.must(&format!("backup restore archive {} --dry-run", target.plain_address(0)));
     assert!(said.contains(" 7 keys of a full copy"), "{said}");
-    tools.must(&format!("backup restore archive {}", target.address()));
+    tools.must(&format!("backup restore archive {}", target.plain_address(0)));
     let question =
         "DEBUG DIGEST; PEXPIRETIME set; PEXPIRETIME string; HPEXPIRETIME fields FIELDS 4 1.5 2.5 500.5 999.5";
     assert_eq!(target.node(0).ask(question), source.node(0).ask(question));
@@ -66,19 +46,20 @@ fn large_values_of_each_type_come_back_whole() {
 }
 
 /// Restores drawn instants of a bank, into each of these numbers of shards. `disturb` runs between the source's faults.
-fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
+fn restore_instants(tools: &Tools, mut disturb: impl FnMut()) {
+    let location = &tools.location;
     let mut rng = drawn();
-    let mut source = Site::start(3, 1).filled();
-    let mut backup = start(tools, &source, location, " --upload-every 500ms");
-    let bank = Bank::open(&source.directory(), Spread);
+    let mut source = site::filled(3, 1);
+    let mut backup = tools.record(source.plain_address(0), "--dir spool --upload-every 500ms");
+    let bank = Bank::open(&site::directory(&source), Spread);
     let first = now();
     let phase = size(40, 400);
     for _ in 0..size(1, 2) {
         bank.go_on(phase);
-        source.kill_primary(&mut rng);
+        site::kill_primary(&mut source, &mut rng);
         bank.go_on(phase);
         disturb();
-        source.move_slots(&mut rng);
+        site::move_some_slots(&source, &mut rng);
     }
     bank.go_on(phase);
     let transfers = bank.close();
@@ -88,11 +69,11 @@ fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
     assert!(!backup.log().contains(SECRET_KEY));
 
     let instants = Vec::from_iter((0..size(3, 50)).map(|_| first + rng.below((last - first) as u64) as i64));
-    for target in side_by_side([5, 2, 1], |shards| Site::start(shards, 0)) {
-        let restore = format!("backup restore {location} {}", target.address());
+    for target in side_by_side([5, 2, 1], |shards| site::start(shards, 0)) {
+        let restore = format!("backup restore {location} {}", target.plain_address(0));
         for at in &instants {
             let said = tools.must(&format!("{restore} --at {at}"));
-            let present = audit(&target.directory(), Spread);
+            let present = audit(&site::directory(&target), Spread);
             let instant = said.split("Restored the state of ").nth(1).unwrap().split(',').next().unwrap();
             let instant = instant.parse::<jiff::Timestamp>().unwrap().as_millisecond();
             require(&present, transfers.iter().filter(|it| it.acknowledged < instant), &format!("{said}at {at}"));
@@ -103,7 +84,7 @@ fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
             target.connect(0).order("FLUSHALL");
         }
         tools.must(&restore);
-        await_equal(|| source.contents(), &target);
+        await_equal(&source, &target);
         assert_eq!(target.connect(0).ask("AUTH app password; GET app:1"), "OK; nil");
     }
     println!("{} instants of {} transfers are restored into 5, 2 and 1 shards", instants.len(), transfers.len());
@@ -111,16 +92,17 @@ fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
 
 #[test]
 fn any_instant_through_a_failover_and_a_slot_migration_is_restored_into_any_shape() {
-    restore_instants(&Tools::new(), "archive", || {});
+    restore_instants(&Tools::new(), || {});
 }
 
 /// The restore is killed when the target has some keys.
-fn resume_restore(tools: &Tools, location: &str) {
+fn resume_restore(tools: &Tools) {
+    let location = &tools.location;
     const KEYS: u64 = 100_000;
-    let source = Site::start(1, 0);
-    let target = Site::start(1, 0);
+    let source = site::start(1, 0);
+    let target = site::start(1, 0);
     source.node(0).order(&format!("DEBUG POPULATE {KEYS} key 100"));
-    tools.must(&format!("backup take {} {location}", source.address()));
+    tools.must(&format!("backup take {} {location}", source.plain_address(0)));
     let slow = distant(target.node(0).address(), Duration::from_millis(100));
     let mut restore = tools.start(&format!("backup restore {location} {slow}"));
     await_that("keys arrive", || target.node(0).ask("DBSIZE") != "0");
@@ -129,76 +111,78 @@ fn resume_restore(tools: &Tools, location: &str) {
     // The second run must not choose this newer instant.
     let digest = source.node(0).ask("DEBUG DIGEST");
     source.node(0).order("FLUSHALL");
-    tools.must(&format!("backup take {} {location}", source.address()));
-    assert!(tools.must(&format!("backup restore {location} {}", target.address())).contains("Resuming"));
+    tools.must(&format!("backup take {} {location}", source.plain_address(0)));
+    assert!(tools.must(&format!("backup restore {location} {}", target.plain_address(0))).contains("Resuming"));
     assert_eq!(target.node(0).ask("DEBUG DIGEST"), digest);
     assert_eq!(target.node(0).ask("DBSIZE; SET late 1"), format!("{KEYS}; OK"));
 }
 
 /// The recorder is killed while it takes full copies and deletes old ones.
-fn keep_recent(tools: &Tools, location: &str) {
+fn keep_recent(tools: &Tools) {
+    let location = &tools.location;
     const KEEP: i64 = 3000;
-    let source = Site::start(3, 0);
-    let target = Site::start(1, 0);
-    let mut backup = start(tools, &source, location, &format!(" --upload-every 100ms --full-every 1s --keep {KEEP}ms"));
-    let bank = Bank::open(&source.directory(), Spread);
+    let source = site::start(3, 0);
+    let target = site::start(1, 0);
+    let mut backup = tools.record(source.plain_address(0), &format!("{QUICK} --full-every 1s --keep {KEEP}ms"));
+    let bank = Bank::open(&site::directory(&source), Spread);
     for deletions in 1..=size(2, 10) {
         await_that("a journal is deleted", || backup.log().matches("Deleted the journal").count() >= deletions);
         backup.restart();
-        await_upload(tools, location);
+        tools.await_upload();
     }
     let transfers = bank.close();
     backup.stop();
     let oldest = now() - KEEP;
     tools.must(&format!("backup check {location}"));
-    let restore = format!("backup restore {location} {}", target.address());
+    let restore = format!("backup restore {location} {}", target.plain_address(0));
     tools.must(&format!("{restore} --at {oldest}"));
-    assert!(!audit(&target.directory(), Spread).is_empty());
+    assert!(!audit(&site::directory(&target), Spread).is_empty());
     target.connect(0).order("FLUSHALL");
     tools.must(&restore);
-    require(&audit(&target.directory(), Spread), &transfers, "the last instant");
+    require(&audit(&site::directory(&target), Spread), &transfers, "the last instant");
 }
 
 #[test]
 fn a_killed_restore_resumes() {
-    resume_restore(&Tools::new(), "archive");
+    resume_restore(&Tools::new());
 }
 
 #[test]
 fn retention_keeps_the_oldest_promised_instant() {
-    keep_recent(&Tools::new(), "archive");
+    keep_recent(&Tools::new());
 }
 
 /// One test, because the server is slow to start.
 #[test]
 fn a_bucket_does_all_that_while_its_server_is_killed() {
     let Some(mut s3) = S3::start() else { return };
-    let tools = |s3: &S3| {
+    let tools = |s3: &S3, prefix: &str| {
         let mut tools = Tools::new();
         tools.environment.extend(s3.environment());
+        tools.location = s3.location(prefix);
         tools
     };
     super::bucket::check_operations_and_refusals(&s3);
     super::bucket::kill_during_uploads(&mut s3);
-    restore_instants(&tools(&s3), &s3.location("bank"), || s3.restart());
+    restore_instants(&tools(&s3, "bank"), || s3.restart());
     if quorate_interop::is_measurement() {
-        resume_restore(&tools(&s3), &s3.location("resumed"));
-        keep_recent(&tools(&s3), &s3.location("kept"));
+        resume_restore(&tools(&s3, "resumed"));
+        keep_recent(&tools(&s3, "kept"));
     }
 }
 
 #[test]
 fn a_killed_backup_resumes_and_undoes_a_flush_and_a_damaged_one_is_refused() {
     let tools = Tools::new();
-    let source = Site::start(3, 0);
+    let source = site::start(3, 0);
     let target = Server::start(&[]);
     let mut client = source.connect(0);
     assert_eq!(client.ask("MSET a 1 b 2 c 3; ACL SETUSER app on"), "OK; OK");
-    let mut backup = start(&tools, &source, "archive", " --upload-every 100ms");
+    let mut backup = tools.record(source.plain_address(0), QUICK);
     backup.kill();
     assert_eq!(client.ask("MULTI; INCR a; DECR b; EXEC; RPUSH list x"), "OK; QUEUED; QUEUED; [2 1]; 1");
     backup.restart();
-    await_upload(&tools, "archive");
+    tools.await_upload();
     assert!(source.running().all(|node| node.figure("sync_full") == 1));
     client.order("FLUSHALL");
     backup.stop();
@@ -211,12 +195,10 @@ fn a_killed_backup_resumes_and_undoes_a_flush_and_a_damaged_one_is_refused() {
     let object = &tools.files(tools.files("archive")[0].to_str().unwrap())[0];
     std::fs::write(object, &std::fs::read(object).unwrap()[..40]).unwrap();
     target.order("FLUSHALL");
+    let name = object.file_name().unwrap().to_str().unwrap();
     for line in ["backup check archive", &restore] {
         let refusal = tools.run(line);
-        assert!(
-            !refusal.is_ok() && refusal.said().contains(object.file_name().unwrap().to_str().unwrap()),
-            "{refusal}"
-        );
+        assert!(!refusal.is_ok() && refusal.said().contains(name), "{refusal}");
     }
     assert_eq!(target.ask("DBSIZE; SET a 1"), "0; OK");
 }
@@ -224,24 +206,22 @@ fn a_killed_backup_resumes_and_undoes_a_flush_and_a_damaged_one_is_refused() {
 #[test]
 fn a_running_backup_keeps_its_location_and_is_not_forgotten() {
     let tools = Tools::new();
-    let first = Site::start(1, 0);
-    let second = Site::start(1, 0);
-    let mut backup = start(&tools, &first, "archive", " --upload-every 100ms");
-    tools.must(&format!("backup take {} archive", first.address()));
-    for line in ["take SERVER archive", "run SERVER archive --dir other"] {
-        tools
-            .run(&format!("backup {}", line.replace("SERVER", &second.address())))
-            .require_refusal("another deployment writes to");
+    let first = site::start(1, 0);
+    let second = site::start(1, 0);
+    let mut backup = tools.record(first.plain_address(0), QUICK);
+    tools.must(&format!("backup take {} archive", first.plain_address(0)));
+    let stranger = second.plain_address(0);
+    for line in [format!("backup take {stranger} archive"), format!("backup run {stranger} archive --dir other")] {
+        tools.run(&line).require_refusal("another deployment writes to");
     }
-    let forget = format!("backup forget {} archive", first.address());
+    let forget = format!("backup forget {} archive", first.plain_address(0));
     tools.run(&forget).require_refusal("is running");
     backup.stop();
     tools.must(&forget);
     assert_eq!(first.node(0).info("journal0"), "");
 
     // The second deployment takes the location over.
-    let _heir = tools.start(&format!("backup run {} archive --dir other --upload-every 100ms", second.address()));
-    await_upload(&tools, "archive");
+    let _heir = tools.record(stranger, "--dir other --upload-every 100ms");
     backup.restart();
     await_that("the first backup keeps out", || backup.log().contains("another deployment writes to"));
 }
@@ -266,11 +246,11 @@ fn a_backup_of_the_first_format_is_restored() {
 #[test]
 fn a_backup_overwrites_no_object_and_begins_anew_in_a_location_that_has_vanished() {
     let tools = Tools::new();
-    let source = Site::start(1, 0);
-    let _backup = start(&tools, &source, "archive", " --upload-every 100ms");
+    let source = site::start(1, 0);
+    let _backup = tools.record(source.plain_address(0), QUICK);
     let write = || {
         source.node(0).ask("INCR count");
-        await_upload(&tools, "archive");
+        tools.await_upload();
     };
     write();
     let journal = &tools.files("archive")[0];
@@ -290,12 +270,11 @@ fn a_backup_overwrites_no_object_and_begins_anew_in_a_location_that_has_vanished
 #[test]
 fn a_restore_names_a_standby_asks_before_an_eviction_and_counts_expiring_keys_apart() {
     let tools = Tools::new();
-    let source = Site::start(1, 0);
+    let source = site::start(1, 0);
     let target = Server::start(&["--maxmemory", "29mb", "--maxmemory-policy", "allkeys-lru"]);
-    source.node(0).ask(
-        "DEBUG POPULATE 3000 key 10000; SET session 1 EX 1000; JOURNAL REGISTER west standby 1; JOURNAL FENCE west 2",
-    );
-    tools.must(&format!("backup take {} archive", source.address()));
+    source.node(0).order("DEBUG POPULATE 3000 key 10000; SET session 1 EX 1000");
+    source.node(0).ask("JOURNAL REGISTER west standby 1; JOURNAL FENCE west 2");
+    tools.must(&format!("backup take {} archive", source.plain_address(0)));
     let list = tools.json("backup list archive");
     assert_eq!(list["standby"], list["ranges"]);
     let restore = format!("backup restore archive {}", target.address());
@@ -308,10 +287,9 @@ fn a_restore_names_a_standby_asks_before_an_eviction_and_counts_expiring_keys_ap
 #[test]
 fn a_backup_needs_no_copy_after_its_source_has_changed_its_history_twice() {
     let tools = Tools::new();
-    let mut source =
-        Server::start(&["--appendonly", "yes", "--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "999"]);
-    let mut backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 100ms", source.address()));
-    await_upload(&tools, "archive");
+    let options = ["--appendonly", "yes", "--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "999"];
+    let mut source = Server::start(&options);
+    let mut backup = tools.record(source.address(), QUICK);
     backup.stop();
     for _ in 0..2 {
         source.restart();
@@ -319,7 +297,7 @@ fn a_backup_needs_no_copy_after_its_source_has_changed_its_history_twice() {
         source.ask("INCR count");
     }
     backup.restart();
-    await_upload(&tools, "archive");
+    tools.await_upload();
     assert_eq!(source.figure("sync_full"), 0);
     assert!(tools.must("backup restore archive --dry-run").contains("2 later writes"));
 }

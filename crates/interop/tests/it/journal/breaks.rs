@@ -1,9 +1,9 @@
-//! Backups and migrations whose source or target is no longer what it was.
+//! Backups whose source or target is no longer what it was.
 
-use quorate_interop::{Make, Server, await_that, free_port, side_by_side, signal};
+use quorate_interop::Make::{Ours, Redis};
+use quorate_interop::{Hosts, Server, await_that, side_by_side, signal};
 
-use super::backup::await_upload;
-use super::tools::Tools;
+use super::tools::{QUICK, Tools};
 
 #[test]
 fn the_last_instant_before_a_break_outlasts_the_spool_and_retention() {
@@ -11,9 +11,7 @@ fn the_last_instant_before_a_break_outlasts_the_spool_and_retention() {
     let [lost, heir, target] = [(); 3].map(|()| Server::start(&[]));
     lost.order("MSET a 1 b 2");
     tools.must(&format!("backup take {} archive", lost.address()));
-    let options = "--dir spool --upload-every 100ms --full-every 1s --keep 1s";
-    let mut backup = tools.start(&format!("backup run {} archive {options}", heir.address()));
-    await_upload(&tools, "archive");
+    let mut backup = tools.record(heir.address(), &format!("{QUICK} --full-every 1s --keep 1s"));
     await_that("a journal is deleted", || backup.log().contains("Deleted the journal"));
     backup.stop();
 
@@ -27,36 +25,6 @@ fn the_last_instant_before_a_break_outlasts_the_spool_and_retention() {
     assert!(tools.must(&format!("{restore} {advice} --dry-run")).contains("2 keys of a full copy"));
     assert!(!tools.must(&format!("{restore} {advice}")).contains("Warning"));
     assert_eq!(target.ask("MGET a b"), "[1 2]");
-}
-
-#[test]
-fn a_migration_keeps_its_target_and_tells_a_late_deletion_from_an_expiry() {
-    let Some(old) = Server::of(Make::Redis88, &["--repl-diskless-sync-delay", "0"]) else { return };
-    let tools = Tools::new();
-    let [new, other] = [(); 2].map(|()| Server::start(&[]));
-    let [first, second] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
-    let serve = |directory: &str, at: &str, from: &Server| {
-        tools.start(&format!("link serve {} --dir {directory} --listen {at} --from {}", new.address(), from.address()))
-    };
-    let status = |at: &str| tools.run(&format!("link status {at}"));
-    old.order("MSET a 1 b 2");
-    let mut link = serve("first", &first, &old);
-    await_that("the copy is complete", || status(&first).is_ok());
-    link.kill();
-    let rival = serve("second", &second, &other);
-    await_that("the second link refuses", || status(&second).said().contains("has not written"));
-    drop(rival);
-
-    link.restart();
-    await_that("the first link goes on", || status(&first).is_ok());
-    old.order("SET brief 1 PX 1500");
-    tools.must(&format!("link switch --to {first}"));
-    assert_eq!(new.ask("MGET a b"), "[1 2]");
-    old.await_info("expired_keys", "1");
-    assert!(!status(&first).said().contains("taken writes"));
-    assert_eq!(old.ask("DEL a"), "1");
-    await_that("the link reports the deletion", || status(&first).said().contains("taken writes"));
-    assert!(tools.must(&format!("link end {first}")).contains("deleted-or-expired"));
 }
 
 #[test]
@@ -83,18 +51,15 @@ fn a_backup_stays_with_its_primary_when_a_stranger_gets_the_address_of_a_replica
         [(); 4].map(|()| Server::start(&["--repl-diskless-sync-delay", "0"]));
     primary.order("SET ours 1");
     retired.follow(&primary);
-    retired.await_link();
-    let mut backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 100ms", primary.address()));
-    await_upload(&tools, "archive");
+    let mut backup = tools.record(primary.address(), QUICK);
     retired.kill();
     let _ = std::fs::remove_file(retired.directory().join("dump.rdb"));
     retired.restart();
     retired.order("SET theirs 1");
     follower.follow(&retired);
-    follower.await_link();
     // The second instant follows a look at all addresses.
     for _ in 0..2 {
-        await_upload(&tools, "archive");
+        tools.await_upload();
     }
     backup.stop();
     tools.must(&format!("backup restore archive {}", target.address()));
@@ -106,12 +71,11 @@ fn a_break_after_a_flush_does_not_hide_that_flush() {
     let tools = Tools::new();
     let [mut source, target] = [(); 2].map(|()| Server::start(&["--save", ""]));
     source.order("SET a 1");
-    let _backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 100ms", source.address()));
-    await_upload(&tools, "archive");
+    let _backup = tools.record(source.address(), QUICK);
     source.order("FLUSHALL");
-    await_upload(&tools, "archive");
+    tools.await_upload();
     source.restart();
-    await_upload(&tools, "archive");
+    tools.await_upload();
     tools.must(&format!("backup restore archive {} --before-flush", target.address()));
     assert_eq!(target.ask("GET a"), "1");
 }
@@ -122,17 +86,16 @@ fn the_advised_flush_of_a_used_target_spoils_no_restore() {
         let tools = Tools::new();
         let server = Server::start(&[]);
         server.order("SET order paid");
-        let _backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 100ms", server.address()));
-        await_upload(&tools, "archive");
+        let _backup = tools.record(server.address(), QUICK);
         if !option.is_empty() {
             server.order("FLUSHALL; SET session new");
-            await_upload(&tools, "archive");
+            tools.await_upload();
         }
         let restore = format!("backup restore archive {}{option}", server.address());
         let refusal = tools.run(&restore).said();
         let advice = refusal.split("repeat this command with ").nth(1).expect(&refusal).trim();
         server.order("FLUSHALL");
-        await_upload(&tools, "archive");
+        tools.await_upload();
         if !option.is_empty() {
             assert!(tools.must(&format!("{restore} --dry-run")).contains(&format!("has removed, add {advice}")));
         }
@@ -145,10 +108,9 @@ fn the_advised_flush_of_a_used_target_spoils_no_restore() {
 fn an_undo_takes_no_older_flush_and_adds_none() {
     let tools = Tools::new();
     let server = Server::start(&[]);
-    let backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 100ms", server.address()));
-    await_upload(&tools, "archive");
+    let backup = tools.record(server.address(), QUICK);
     server.order("SET pilot 1; FLUSHALL; SET order paid");
-    await_upload(&tools, "archive");
+    tools.await_upload();
     signal(backup.pid(), "-STOP");
     server.order("FLUSHALL");
     let restore = format!("backup restore archive {} --before-flush", server.address());
@@ -160,10 +122,10 @@ fn an_undo_takes_no_older_flush_and_adds_none() {
     assert!(said.contains("may lack the latest flush"), "{said}");
 
     signal(backup.pid(), "-CONT");
-    await_upload(&tools, "archive");
+    tools.await_upload();
     tools.must(&restore);
     assert_eq!(server.ask("MGET pilot order"), "[nil paid]");
-    await_upload(&tools, "archive");
+    tools.await_upload();
     let list = tools.json("backup list archive");
     assert_eq!(list["flushes_ms"].as_array().map(Vec::len), Some(2), "{list}");
 
@@ -174,24 +136,6 @@ fn an_undo_takes_no_older_flush_and_adds_none() {
 }
 
 #[test]
-fn a_migration_sets_late_writes_aside_also_after_a_break() {
-    let Some(mut old) = Server::of(Make::Redis88, &["--repl-diskless-sync-delay", "0", "--save", ""]) else { return };
-    let tools = Tools::new();
-    let new = Server::start(&[]);
-    let link = format!("127.0.0.1:{}", free_port());
-    old.order("SET a 1");
-    let _link =
-        tools.start(&format!("link serve {} --dir link --listen {link} --from {}", new.address(), old.address()));
-    await_that("the copy is complete", || tools.run(&format!("link status {link}")).is_ok());
-    tools.must(&format!("link switch --to {link}"));
-    old.restart();
-    old.order("SET late 1");
-    await_that("the link follows the old server", || old.info("slave0").contains("state=online"));
-    assert!(tools.must(&format!("link end {link}")).contains("Later changes at the old servers"));
-    assert_eq!(new.ask("MGET a late"), "[1 nil]");
-}
-
-#[test]
 fn one_loss_is_one_break_and_hides_no_flush_of_an_earlier_journal() {
     side_by_side([("1h", 1), ("2s", 2)], |(full_every, copies)| lose_source_after_flush(full_every, copies));
 }
@@ -199,17 +143,15 @@ fn one_loss_is_one_break_and_hides_no_flush_of_an_earlier_journal() {
 fn lose_source_after_flush(full_every: &str, copies: u64) {
     let tools = Tools::new();
     let [mut source, target] = [(); 2].map(|()| Server::start(&["--save", ""]));
-    let run = format!("backup run {} archive --upload-every 100ms", source.address());
     source.order("SET a 1");
-    let mut backup = tools.start(&format!("{run} --dir first"));
-    await_upload(&tools, "archive");
+    let mut backup = tools.record(source.address(), QUICK);
     source.order("FLUSHALL");
     backup.stop();
-    let mut backup = tools.start(&format!("{run} --dir second --full-every {full_every}"));
-    await_upload(&tools, "archive");
+    let options = format!("--dir second --upload-every 100ms --full-every {full_every}");
+    let mut backup = tools.record(source.address(), &options);
     source.restart();
     await_that("the journals have copied the new server", || source.figure("sync_full") >= copies);
-    await_upload(&tools, "archive");
+    tools.await_upload();
     backup.stop();
     let list = tools.json("backup list archive");
     assert_eq!(list["breaks"].as_array().map(Vec::len), Some(1), "{list}");
@@ -221,8 +163,7 @@ fn lose_source_after_flush(full_every: &str, copies: u64) {
 fn a_restore_names_the_instant_before_a_flush_that_the_backup_may_have_missed() {
     let tools = Tools::new();
     let [source, target] = [(); 2].map(|()| Server::start(&["--repl-backlog-size", "16kb"]));
-    let mut backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 100ms", source.address()));
-    await_upload(&tools, "archive");
+    let mut backup = tools.record(source.address(), QUICK);
     assert_eq!(source.ask("SET a old; FLUSHALL; SET a new"), "OK; OK; OK");
     backup.stop();
     let dry_run = "backup restore archive --before-flush --dry-run";
@@ -235,9 +176,24 @@ fn a_restore_names_the_instant_before_a_flush_that_the_backup_may_have_missed() 
     });
     source.order("FLUSHALL");
     backup.restart();
-    await_upload(&tools, "archive");
+    tools.await_upload();
     let said = tools.must(dry_run);
     let advice = said.split("--before-flush by ").nth(1).expect(&said).lines().next().unwrap();
     tools.must(&format!("backup restore archive {} {advice}", target.address()));
     assert_eq!(target.ask("GET a"), "new");
+}
+
+#[test]
+fn a_restore_leaves_a_deposed_primary_alone() {
+    let Some(Hosts { servers, sentinels, .. }) = &Hosts::watched(&[Ours; 2], &[Redis], "") else { return };
+    let tools = Tools::new();
+    let source = Server::start(&[]);
+    source.order("SET hello world");
+    tools.must(&format!("backup take {} archive", source.address()));
+    await_that("the failover begins", || sentinels[0].ask("SENTINEL FAILOVER mymaster") == "OK");
+    let [old, new] = [&servers[0], &servers[1]];
+    await_that("the failover ends", || sentinels[0].field("port") == Some(new.port().to_string()));
+    await_that("the Sentinel has connected again", || old.ask("PUBSUB CHANNELS").contains("hello"));
+    tools.must(&format!("backup restore archive {}", old.address()));
+    assert_eq!(new.ask("GET hello"), "world");
 }

@@ -1,10 +1,10 @@
 //! Checks the archive against a real S3 server. `S3_KILLS` chooses how often that is killed, and `S3_MIB` the largest object.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use quorate_archive::Archive;
 use quorate_interop::s3::{ACCESS_KEY, S3};
-use quorate_interop::{await_that, setting, side_by_side};
+use quorate_interop::{Traffic, await_that, setting, side_by_side};
 
 pub(super) fn check_operations_and_refusals(s3: &S3) {
     let archive = s3.archive("a b+ü/shop");
@@ -50,20 +50,14 @@ pub(super) fn kill_during_uploads(s3: &mut S3) {
     let content = |index: usize| index.to_le_bytes().repeat(1 << (index % 18));
     for _ in 0..setting("S3_KILLS", 1) {
         let first = next.load(Relaxed);
-        let is_killed = AtomicBool::new(false);
-        let upload = || {
-            while !is_killed.load(Relaxed) && next.load(Relaxed) < first + 1000 {
+        let upload = |_, traffic: &Traffic| {
+            while traffic.goes_on() && next.load(Relaxed) < first + 1000 {
                 let index = next.fetch_add(1, Relaxed);
                 archive.put(&format!("1/{index}"), &content(index)).unwrap();
             }
         };
-        std::thread::scope(|scope| {
-            for _ in 0..4 {
-                drop(scope.spawn(upload));
-            }
+        Traffic::during(4, upload, |_| {
             await_that("uploads are under way", || next.load(Relaxed) > first + 50);
-            s3.kill();
-            is_killed.store(true, Relaxed);
             s3.restart();
         });
     }

@@ -4,8 +4,7 @@ use quorate_client::Client;
 use quorate_interop::{Talk as _, await_data, await_that, side_by_side};
 use quorate_stdx::Rng;
 
-use super::backup::await_upload;
-use super::site::{Site, await_equal};
+use super::site::{self, await_equal};
 use super::standby::Pair;
 use super::tools::Tools;
 use super::{drawn, size};
@@ -38,7 +37,8 @@ fn fill(client: &mut Client, kind: &str, key: &str, round: u64) {
 }
 
 /// A request on keys of one kind. It may fail, because an input may be missing.
-fn draw_request(rng: &mut Rng, kind: &str) -> String {
+fn draw_request(rng: &mut Rng) -> String {
+    let kind = KINDS[rng.below(KINDS.len() as u64) as usize];
     let [to, from, other] = [(); 3].map(|()| format!("{kind}:{}", rng.below(KEYS)));
     match (rng.below(8), kind) {
         (0, _) => format!("RENAME {from} {to}"),
@@ -53,28 +53,18 @@ fn draw_request(rng: &mut Rng, kind: &str) -> String {
     }
 }
 
-fn calls(site: &Site, command: &str) -> usize {
-    site.primaries().iter().filter(|primary| primary.ask("INFO commandstats").contains(command)).count()
-}
-
 #[test]
 fn a_restore_and_a_standby_of_any_shape_equal_the_source_after_drawn_commands_between_slots() {
     let mut rng = drawn();
     let mut pair = Pair::of([2, 3], std::time::Duration::ZERO);
     let tools = Tools::new();
-    let _backup =
-        tools.start(&format!("backup run {} archive --dir spool --upload-every 200ms", pair.sites[0].address()));
-    await_upload(&tools, "archive");
+    let _backup = tools.record(pair.sites[0].plain_address(0), "--dir spool --upload-every 200ms");
     for round in 0..size(2, 24) {
         let mut client = pair.sites[0].connect(0);
         for kind in KINDS {
             fill(&mut client, kind, &format!("{kind}:{}", rng.below(KEYS)), round);
         }
-        let mut requests = Vec::new();
-        for _ in 0..40 {
-            let kind = KINDS[rng.below(KINDS.len() as u64) as usize];
-            requests.push(draw_request(&mut rng, kind));
-        }
+        let requests = [(); 40].map(|()| draw_request(&mut rng));
         let moving_site = &pair.sites[round as usize % 2];
         std::thread::scope(|scope| {
             scope.spawn(move || {
@@ -82,40 +72,40 @@ fn a_restore_and_a_standby_of_any_shape_equal_the_source_after_drawn_commands_be
                     client.ask(&request);
                 }
             });
-            moving_site.move_slots(&mut rng);
+            site::move_some_slots(moving_site, &mut rng);
         });
         pair.links[rng.below(2) as usize].restart();
     }
     pair.await_source();
-    await_equal(|| pair.sites[0].contents(), &pair.sites[1]);
-    assert!(calls(&pair.sites[1], "cmdstat_journal|value") > 0, "no command has had its keys in two shards");
-    await_upload(&tools, "archive");
-    for target in side_by_side([1, 3], |shards| Site::start(shards, 0)) {
-        tools.must(&format!("backup restore archive {}", target.address()));
-        await_equal(|| pair.sites[0].contents(), &target);
+    await_equal(&pair.sites[0], &pair.sites[1]);
+    let has_crossed = site::primaries(&pair.sites[1]).iter().any(|primary| primary.calls("journal|value") > 0);
+    assert!(has_crossed, "no command has had its keys in two shards");
+    tools.await_upload();
+    for target in side_by_side([1, 3], |shards| site::start(shards, 0)) {
+        tools.must(&format!("backup restore archive {}", target.plain_address(0)));
+        await_equal(&pair.sites[0], &target);
     }
 }
 
 #[test]
 fn a_restore_moves_an_input_that_has_expired_since_to_the_shard_of_its_result() {
     let tools = Tools::new();
-    let [source, target] = [1, 3].map(|shards| Site::start(shards, 0));
-    let _backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 200ms", source.address()));
-    await_upload(&tools, "archive");
+    let [source, target] = [1, 3].map(|shards| site::start(shards, 0));
+    let _backup = tools.record(source.plain_address(0), "--dir spool --upload-every 200ms");
     let mut client = source.connect(0);
     fill(&mut client, "stream", "a", 0);
     let before = source.node(0).figure("master_repl_offset");
     assert!(client.ask("MULTI; PEXPIRE a 1; RENAME a b; PERSIST b; EXEC").ends_with("[1 OK 1]"));
     assert!(source.node(0).figure("master_repl_offset") - before < 1000);
-    await_upload(&tools, "archive");
-    tools.must(&format!("backup restore archive {}", target.address()));
+    tools.await_upload();
+    tools.must(&format!("backup restore archive {}", target.plain_address(0)));
     let question = "DBSIZE; TTL b; XLEN b; XPENDING b workers; XINFO GROUPS b";
     assert_eq!(target.connect(0).ask(question), client.ask(question));
 }
 
 #[test]
 fn a_large_key_that_is_renamed_into_a_moving_slot_arrives_whole() {
-    let site = Site::start(2, 0);
+    let site = site::start(2, 0);
     let mut client = site.connect(0);
     // These names have two slots of the first shard.
     fill(&mut client, "list", "f", 0);

@@ -1,13 +1,20 @@
-//! Migrations from Redis and Valkey with `quorate link serve --from`, under load and with a failover in the middle.
+//! Migrations from Redis and Valkey with `quorate link serve --from`: under load and with a failover in the middle, their first and
+//! last steps, and the one-time copy of a source that forbids PSYNC. A command that is given a server also asks its Sentinels.
 
-use quorate_interop::cluster::{EVEN, join, start};
+use std::net::SocketAddr;
+
+use quorate_interop::Make::{Ours, Redis};
+use quorate_interop::certificates::Authority;
+use quorate_interop::cluster::{EVEN, join, lone, start};
+use quorate_interop::fake::{self, EMPTY_SNAPSHOT};
 use quorate_interop::router::{Directory, Discovery};
-use quorate_interop::{Hosts, Make, Server, Talk as _, await_that, free_port, shown};
+use quorate_interop::{Hosts, Make, Ran, Server, Talk, await_that, free_port, quorate, shown, tool};
 
 use super::bank::{Bank, Layout, audit, require, router};
-use super::site::{Site, await_equal, contents};
-use super::size;
-use super::tools::Tools;
+use super::site::{self, await_equal};
+use super::tools::{Service, Tools};
+use super::{now, size};
+use crate::tls::deployments::form;
 
 /// Changes that the source doesn't replicate, each with its reversal and the words in which `verify` reports it.
 const PLANTS: [(&str, &str, &str); 4] = [
@@ -17,50 +24,88 @@ const PLANTS: [(&str, &str, &str); 4] = [
     ("'COPY', KEYS[1], '{planted}2'", "'DEL', '{planted}2'", "is missing"),
 ];
 
+pub(super) const LIBRARY: &str = "#!lua name=late\nredis.register_function('late', function() return 7 end)";
+
+/// A link that copies from old servers.
+struct Migration {
+    link: Service,
+    address: String,
+    tools: Tools,
+}
+
+impl Migration {
+    /// Waits until the first copy is complete.
+    fn start(from: SocketAddr, to: SocketAddr) -> Migration {
+        let migration = Migration::launch(from, to);
+        migration.await_health();
+        migration
+    }
+
+    fn launch(from: SocketAddr, to: SocketAddr) -> Migration {
+        let tools = Tools::new();
+        let address = format!("127.0.0.1:{}", free_port());
+        let link = tools.start(&format!("link serve {to} --dir link --listen {address} --from {from}"));
+        Migration { link, address, tools }
+    }
+
+    fn run(&self, order: &str) -> Ran {
+        self.tools.run(&format!("link {order} {}", self.address))
+    }
+
+    #[track_caller]
+    fn await_health(&self) {
+        await_that("the link follows", || self.run("status").is_ok());
+    }
+
+    #[track_caller]
+    fn order(&self, order: &str) -> String {
+        self.tools.must(&format!("link {order} {}", self.address))
+    }
+
+    fn await_problem(&self, words: &str) {
+        await_that(words, || self.run("status").said().contains(words));
+    }
+}
+
 /// The operator's five commands are `migrate check`, and `link serve`, `verify`, `switch` and `end`.
-fn migrate(servers: &mut [Server], clients: &Directory, layout: Layout, fail_over: impl FnOnce(&mut [Server])) {
-    let tools = Tools::new();
-    let target = Site::start(2, 0);
+fn migrate(servers: &mut Hosts, clients: &Directory, layout: Layout, await_successor: impl FnOnce(&Hosts)) {
+    let target = site::start(2, 0);
     let from = clients.seeds[0];
-    let at = format!("127.0.0.1:{}", free_port());
     let mut router = router(clients);
     let mut ask =
         |words: &[&str]| shown(&router.call(b"planted", &Vec::from_iter(words.iter().map(|it| it.as_bytes()))));
     assert_eq!(ask(&["SET", "planted", "value"]), "OK");
     let bank = Bank::open(clients, layout);
     bank.go_on(size(20, 500));
-    tools.must(&format!("migrate check {from} --link"));
-    let mut link = tools.start(&format!("link serve {} --dir link --listen {at} --from {from}", target.address()));
-    await_that("the first copy is complete", || tools.run(&format!("link status {at}")).is_ok());
+    tool(&format!("migrate check {from} --link")).must();
+    let mut migration = Migration::start(from, target.plain_address(0));
     bank.go_on(size(20, 500));
-    fail_over(servers);
+    servers.kill(0);
+    await_successor(servers);
     bank.go_on(size(20, 500));
-    let verify = format!("link verify {at}");
-    println!("{}", tools.must(&verify));
+    println!("{}", migration.order("verify"));
 
     for (change, reversal, words) in PLANTS {
         let script = |call| format!("redis.set_repl(redis.REPL_NONE) redis.call({call}) return 1");
         assert_eq!(ask(&["EVAL", &script(change), "1", "planted"]), "1");
-        let found = tools.run(&verify);
-        assert!(
-            !found.is_ok() && ["differences: 1\n", "planted", words].iter().all(|part| found.said().contains(part)),
-            "{found}"
-        );
+        let found = migration.run("verify");
+        let is_named = ["differences: 1\n", "planted", words].iter().all(|part| found.said().contains(part));
+        assert!(!found.is_ok() && is_named, "{found}");
         assert_eq!(ask(&["EVAL", &script(reversal), "1", "planted"]), "1");
     }
 
     // A failover of Redis may lose acknowledged writes, so the source says which ones count.
     let transfers = bank.close();
     let kept = audit(clients, layout);
-    tools.must(&format!("link switch {at}"));
-    tools.must(&format!("link end {at}"));
-    assert!(link.wait());
-    let present = audit(&target.directory(), layout);
+    migration.order("switch");
+    migration.order("end");
+    assert!(migration.link.wait());
+    let present = audit(&site::directory(&target), layout);
     require(&present, transfers.iter().filter(|transfer| kept.contains(&transfer.id)), "the target");
-    let primaries = Vec::from_iter(servers.iter().filter(|server| server.is_primary()));
-    await_equal(|| contents(&primaries), &target);
+    await_equal(servers, &target);
     target.connect(0).order("SET new 1");
-    println!("{} transfers are migrated, with {} copies", present.len(), link.log().matches("Copying about").count());
+    let copies = migration.link.log().matches("Copying about").count();
+    println!("{} transfers are migrated, with {copies} copies", present.len());
 }
 
 #[test]
@@ -69,22 +114,223 @@ fn a_redis_cluster_migrates_through_a_failover() {
     let Some(started) = (0..6).map(|_| start(Make::Redis88, &options)).collect() else { return };
     let mut servers = join(started, &EVEN);
     let clients = Directory::of(Discovery::Nodes, &servers);
-    migrate(&mut servers, &clients, Layout::OneSlot, |servers| {
-        servers[0].kill();
-        await_that("the replica leads", || servers[3].is_primary());
-    });
+    migrate(&mut servers, &clients, Layout::OneSlot, |servers| servers[3].await_info("role", "master"));
 }
 
 #[test]
 fn valkey_under_sentinels_migrates_through_a_failover() {
     let timeout = "sentinel down-after-milliseconds mymaster 1000";
-    let start = |_| Hosts::watched(&[Make::Valkey; 2], &[Make::Valkey; 3], timeout);
-    let Some(Hosts { mut servers, sentinels, .. }) = Make::Valkey.program().and_then(start) else { return };
-    let clients = Directory::of(Discovery::Sentinels, &sentinels);
-    migrate(&mut servers, &clients, Layout::Spread, |servers| {
-        servers[0].kill();
-        await_that("the Sentinels name the replica", || {
-            sentinels.iter().all(|sentinel| sentinel.named_primary() == Some(servers[1].port()))
-        });
+    let Some(mut hosts) = Hosts::watched(&[Make::Valkey; 2], &[Make::Valkey; 3], timeout) else { return };
+    let clients = Directory::of(Discovery::Sentinels, &hosts.sentinels);
+    migrate(&mut hosts, &clients, Layout::Spread, |hosts| assert_eq!(hosts.await_successor(hosts[0].port()), 1));
+}
+
+fn old_and_new() -> [Server; 2] {
+    let servers = [(); 2].map(|()| Server::start(&["--repl-diskless-sync-delay", "0"]));
+    servers[0].order("SET a 1");
+    servers
+}
+
+#[test]
+fn an_opened_target_has_the_last_write_and_stays_open_with_an_older_snapshot() {
+    let [old, mut new] = old_and_new();
+    let migration = Migration::start(old.address(), new.address());
+    new.order("SAVE");
+    old.order("SET last 1");
+    assert!(migration.order("end --open").contains("has all writes before"));
+    assert_eq!(new.ask("GET last"), "1");
+    new.restart();
+    await_that("the snapshot is loaded", || new.ask("GET a") == "1");
+    new.order("SET b 1");
+    assert_eq!(new.info("journal0"), "");
+}
+
+#[test]
+fn a_migration_reports_a_late_copy_and_a_late_function() {
+    let [mut old, new] = old_and_new();
+    let mut migration = Migration::start(old.address(), new.address());
+    migration.order("switch --to");
+    migration.link.kill();
+    old.restart();
+    migration.link.restart();
+    migration.await_problem("may have taken writes");
+    assert_eq!(old.connect().ask_words(&["FUNCTION", "LOAD", LIBRARY]), "late");
+    migration.await_problem("servers have taken writes");
+    migration.order("end");
+    for file in migration.tools.files("link/set-aside") {
+        migration.tools.must(&format!("set-aside replay {} {}", file.display(), new.address()));
+    }
+    assert_eq!(new.ask("FCALL late 0; GET a"), "7; 1");
+}
+
+#[test]
+fn the_check_before_a_migration_also_judges_the_target() {
+    let tools = Tools::new();
+    let old = Server::start(&[]);
+    let new = Server::start(&["--databases", "2"]);
+    let check = format!("migrate check {} --target {}", old.address(), new.address());
+    assert!(tools.must(&check).contains("target: databases is"));
+    assert_eq!(old.ask("SELECT 5; SETRANGE large 29999999 x"), "OK; 30000000");
+    new.order("SET used 1; CONFIG SET maxmemory 25mb");
+    let ran = tools.run(&check);
+    for words in ["too little memory", "must be empty", "too few databases"] {
+        assert!(!ran.is_ok() && ran.said().contains(words), "{words}: {ran}");
+    }
+}
+
+#[test]
+fn a_replica_of_redis_6_prolongs_no_expiry_when_it_restarts() {
+    let mut answer = format!("+FULLRESYNC {} 0\r\n${}\r\n", "a".repeat(40), EMPTY_SNAPSHOT.len()).into_bytes();
+    answer.extend_from_slice(EMPTY_SNAPSHOT);
+    let (permit, permits) = std::sync::mpsc::channel();
+    let permits = std::sync::Mutex::new(permits);
+    let primary = fake::primary(move |words, caller| {
+        if words[0] == "PSYNC" {
+            caller.send(&answer);
+            if permits.lock().unwrap().recv().is_ok() {
+                caller.send(b"*4\r\n$5\r\nSETEX\r\n$5\r\nlease\r\n$3\r\n999\r\n$1\r\n1\r\n");
+            }
+        }
     });
+    let mut replica = Server::start(&["--appendonly", "yes"]);
+    replica.order(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
+    replica.await_link();
+    replica.await_info("aof_rewrite_scheduled", "0");
+    replica.await_info("aof_rewrite_in_progress", "0");
+    permit.send(()).unwrap();
+    await_that("the write is in the file", || {
+        let mut files = replica.directory().join("appendonlydir").read_dir().unwrap().flatten();
+        files.any(|file| String::from_utf8_lossy(&std::fs::read(file.path()).unwrap_or_default()).contains("lease"))
+    });
+    let latest_start = now() + 1000;
+    await_that("a replay would prolong it", || now() > latest_start);
+    replica.await_info("aof_rewrite_in_progress", "0");
+    replica.restart();
+    await_that("the file is loaded", || replica.ask("EXISTS lease") == "1");
+    assert!(replica.ask("PEXPIRETIME lease").parse::<i64>().unwrap() <= latest_start + 999_000);
+}
+
+#[test]
+fn a_migration_keeps_its_target_and_tells_a_late_deletion_from_an_expiry() {
+    let Some(old) = Server::of(Make::Redis88, &["--repl-diskless-sync-delay", "0"]) else { return };
+    let [new, other] = [(); 2].map(|()| Server::start(&[]));
+    old.order("MSET a 1 b 2");
+    let mut migration = Migration::start(old.address(), new.address());
+    migration.link.kill();
+    Migration::launch(other.address(), new.address()).await_problem("has not written");
+
+    migration.link.restart();
+    migration.await_health();
+    old.order("SET brief 1 PX 1500");
+    migration.order("switch --to");
+    assert_eq!(new.ask("MGET a b"), "[1 2]");
+    old.await_info("expired_keys", "1");
+    assert!(!migration.run("status").said().contains("taken writes"));
+    assert_eq!(old.ask("DEL a"), "1");
+    migration.await_problem("taken writes");
+    assert!(migration.order("end").contains("deleted-or-expired"));
+}
+
+#[test]
+fn a_migration_sets_late_writes_aside_also_after_a_break() {
+    let Some(mut old) = Server::of(Make::Redis88, &["--repl-diskless-sync-delay", "0", "--save", ""]) else { return };
+    let new = Server::start(&[]);
+    old.order("SET a 1");
+    let migration = Migration::start(old.address(), new.address());
+    migration.order("switch --to");
+    old.restart();
+    old.order("SET late 1");
+    await_that("the link follows the old server", || old.info("slave0").contains("state=online"));
+    assert!(migration.order("end").contains("Later changes at the old servers"));
+    assert_eq!(new.ask("MGET a late"), "[1 nil]");
+}
+
+#[test]
+fn a_switch_in_the_middle_of_a_failover_has_the_last_write_of_the_new_primary() {
+    let Some(Hosts { servers, sentinels, .. }) = &Hosts::watched(&[Redis; 3], &[Redis], "") else { return };
+    // This replica never turns to the new primary, so the failover doesn't end.
+    servers[2].ask("CONFIG SET replica-priority 0; ACL SETUSER default -slaveof -replicaof");
+    sentinels[0].order("SENTINEL SET mymaster failover-timeout 600000");
+    let target = Server::start(&[]);
+    let migration = Migration::start(sentinels[0].address(), target.address());
+    assert!(migration.link.log().contains("SENTINEL RESET"));
+    await_that("the Sentinel knows it", || sentinels[0].ask("SENTINEL REPLICAS mymaster").contains("priority 0"));
+    await_that("the failover begins", || sentinels[0].ask("SENTINEL FAILOVER mymaster") == "OK");
+    await_that("clients turn", || sentinels[0].named_primary() == Some(servers[1].port()));
+    servers[1].order("SET order paid");
+    await_that("the switch succeeds", || migration.run("switch --to").is_ok());
+    assert_eq!(target.ask("GET order"), "paid");
+}
+
+#[test]
+fn no_earlier_answer_of_a_sentinel_is_enough_for_a_switch() {
+    let Hosts { sentinels, .. } = &Hosts::watched(&[Ours; 2], &[Ours], "").unwrap();
+    let target = Server::start(&[]);
+    let migration = Migration::start(sentinels[0].address(), target.address());
+    sentinels[0].signal("-STOP");
+    let switch = migration.run("switch --to");
+    // The Sentinel's last answer may expire before the switch asks for a new one.
+    let reason =
+        if switch.said().contains("no primary answers") { "nothing was changed" } else { "no Sentinel confirms" };
+    switch.require(1, reason);
+    sentinels[0].signal("-CONT");
+}
+
+/// The rights that docs/migrate.md lists.
+const READER: &str = "ACL SETUSER reader on >secret ~* +info +select +scan +dump +pttl +cluster|nodes";
+
+fn lone_target() -> Server {
+    let target = lone(&[]);
+    target.order("CLUSTER ADDSLOTSRANGE 0 16383");
+    await_that("the target serves", || target.is_cluster_ok());
+    target
+}
+
+/// Hosted services forbid PSYNC.
+#[test]
+fn a_source_without_psync_leaves_the_target_open_and_is_copied_as_advised() {
+    let target = lone_target();
+    let user = ["--user", "default", "on", "nopass", "~*", "+@all", "-psync", "-migrate"];
+    let denied = Server::each(&[Make::Ours, Make::Redis], &user);
+    let hidden = Server::each(&[Make::Redis], &["--rename-command", "PSYNC", "hidden"]);
+    for source in denied.chain(hidden) {
+        source.order("SET kept 1");
+        let [old, new] = [&source, &target].map(|server| server.address().to_string());
+        let directory = tempfile::tempdir().unwrap();
+        let mut serve = quorate(&format!("link serve {new} --from {old} --listen 127.0.0.1:{} --dir", free_port()));
+        let served = Ran::of(serve.arg(directory.path()).env("QUORATE_LINK_SECRET", "s".repeat(64)));
+        for ran in [served, tool(&format!("migrate check {old} --link"))] {
+            let said = ran.said();
+            assert!(!ran.is_ok() && said.contains("PSYNC"), "{ran}");
+            let advice = said[said.find("cluster import").expect(&said)..].lines().next().unwrap();
+            tool(&format!("{} --yes", advice.replace("NEW", &new).replace("OLD", &old))).require(0, "1 keys copied");
+            assert_eq!(target.ask("GETDEL kept"), "1");
+        }
+        assert_eq!(source.figure("sync_full"), 0);
+    }
+}
+
+#[test]
+fn a_cluster_is_copied_with_tls_and_a_user_that_only_reads() {
+    let authority = Authority::with_both();
+    let (old, tls_ports): (Vec<_>, Vec<_>) =
+        form(&authority, &[Make::Ours; 2], &["0 8191", "8192 16383"]).into_iter().unzip();
+    for (node, tag) in old.iter().zip(["{b}", "{a}"]) {
+        node.order(READER);
+        node.connect().fill(100, (0..250).map(|number| format!("SET {tag}{number} {number} EX 9000")));
+    }
+    let new = lone_target();
+    let flags = authority.flags().replace("--", "--from-");
+    let from = format!("--from rediss://reader:secret@127.0.0.1:{} {flags}", tls_ports[0]);
+    let import = |options: &str| tool(&format!("cluster import {} {from} {options}", new.address()));
+
+    import("--yes").require_refusal("add --copy");
+    import("--yes --copy").require(0, "500 keys copied");
+    assert_eq!(new.ask("DBSIZE; GET {a}7; GET {b}8; PERSIST {a}7"), "500; 7; 8; 1");
+    assert_eq!(old.iter().map(Server::key_count).sum::<usize>(), 500);
+
+    old[1].open_slot(16383, &old[0]);
+    import("--yes --copy --replace").require_refusal("changing their owner");
+    tool(&format!("cluster import {0} --from {0} --yes --copy --replace", new.address()))
+        .require_refusal("same cluster");
 }

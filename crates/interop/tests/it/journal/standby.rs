@@ -4,29 +4,32 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use quorate_interop::delay::Network;
-use quorate_interop::{Talk as _, await_data, await_that, free_port, is_measurement, pause, side_by_side, signal};
+use quorate_interop::{
+    Hosts, Make, Talk as _, await_data, await_that, free_port, is_measurement, pause, side_by_side, signal,
+};
 use serde_json::Value;
 
 use super::bank::Layout::Spread;
 use super::bank::{Bank, Transfer, audit, entry, require};
-use super::endings::LIBRARY;
-use super::site::{Site, await_equal};
+use super::migration::LIBRARY;
+use super::site::{self, await_equal};
 use super::tools::{Service, Tools};
 use super::{drawn, now, size};
+use crate::cluster::move_slots;
 
 const ONE_WAY: Duration = Duration::from_millis(50);
 
 /// Site 0 begins as the source.
 pub(super) struct Pair {
     pub(super) links: [Service; 2],
-    pub(super) sites: Vec<Site>,
+    pub(super) sites: Vec<Hosts>,
     addresses: [SocketAddr; 2],
     network: Network,
     tools: Tools,
 }
 
 impl Pair {
-    fn start(sites: Vec<Site>, delay: Duration) -> Pair {
+    fn start(sites: Vec<Hosts>, delay: Duration) -> Pair {
         let tools = Tools::new();
         let network = Network::with_delay(delay);
         let addresses = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
@@ -43,7 +46,7 @@ impl Pair {
 
     /// Two empty sites without replicas, with these numbers of shards.
     pub(super) fn of(shards: [usize; 2], delay: Duration) -> Pair {
-        Pair::start(side_by_side(shards, |shards| Site::start(shards, 0)), delay)
+        Pair::start(side_by_side(shards, |shards| site::start(shards, 0)), delay)
     }
 
     fn line(&self, order: &str, at: usize) -> String {
@@ -52,6 +55,12 @@ impl Pair {
 
     fn status(&self, at: usize) -> Value {
         self.tools.json(&self.line("status", at))
+    }
+
+    /// Waits until a field in the status of a link has these words.
+    #[track_caller]
+    fn await_status(&self, at: usize, field: &str, words: &str) {
+        await_that(&format!("{field} has {words:?}"), || self.status(at)[field].to_string().contains(words));
     }
 
     /// Waits until one site follows the other without a problem, and has all writes up to now. Returns the source.
@@ -79,22 +88,22 @@ impl Pair {
 
     #[track_caller]
     fn require_equal(&self, source: usize, transfers: &[Transfer]) {
-        await_equal(|| self.sites[source].contents(), &self.sites[1 - source]);
-        require(&audit(&self.sites[1 - source].directory(), Spread), transfers, "the standby");
+        await_equal(&self.sites[source], &self.sites[1 - source]);
+        require(&audit(&site::directory(&self.sites[1 - source]), Spread), transfers, "the standby");
     }
 }
 
 fn follow_through_faults(shards: usize) {
     let mut rng = drawn();
-    let mut pair = Pair::start(vec![Site::start(3, 1).filled(), Site::start(shards, 1)], Duration::ZERO);
-    let bank = Bank::open(&pair.sites[0].directory(), Spread);
+    let mut pair = Pair::start(vec![site::filled(3, 1), site::start(shards, 1)], Duration::ZERO);
+    let bank = Bank::open(&site::directory(&pair.sites[0]), Spread);
     let mut faults = Vec::from_iter((0..size(6, 36)).map(|fault| (rng.next_u64(), fault % 2, fault % 3)));
     faults.sort_unstable();
     for (_, at, kind) in &faults {
         bank.go_on(10 + rng.below(40));
         match kind {
-            0 => pair.sites[*at].kill_primary(&mut rng),
-            1 => pair.sites[*at].move_slots(&mut rng),
+            0 => site::kill_primary(&mut pair.sites[*at], &mut rng),
+            1 => site::move_some_slots(&pair.sites[*at], &mut rng),
             _ => pair.links[*at].restart(),
         }
     }
@@ -104,12 +113,7 @@ fn follow_through_faults(shards: usize) {
     pair.require_equal(0, &transfers);
     assert!(pair.tools.must(&pair.line("verify", 1)).contains("No differences"));
     assert_eq!(pair.sites[1].connect(0).ask("AUTH app password; GET app:1"), "OK; nil");
-    let faults = faults.len();
-    let copies = pair.copies();
-    println!(
-        "{shards} shards equal the source after {} transfers, {faults} faults and {copies} copies",
-        transfers.len()
-    );
+    println!("{shards} shards: {} transfers, {} faults, {} copies", transfers.len(), faults.len(), pair.copies());
 }
 
 #[test]
@@ -128,7 +132,7 @@ fn a_promotion_leaves_no_half_transfer_and_the_old_site_sets_the_rest_aside() {
     for round in 0..rounds {
         let old = round % 2;
         let new = 1 - round % 2;
-        let bank = Bank::open(&pair.sites[old].directory(), Spread);
+        let bank = Bank::open(&site::directory(&pair.sites[old]), Spread);
         bank.go_on(20 + rng.below(100));
         // The old site loses its network, its link, or nothing. In the second round, a link returns that was promoted itself.
         let loss = if round < 2 { round as u64 } else { rng.below(3) };
@@ -138,8 +142,8 @@ fn a_promotion_leaves_no_half_transfer_and_the_old_site_sets_the_rest_aside() {
             _ => {}
         }
         bank.go_on(rng.below(20));
-        let said = pair.tools.must(&format!("{} --yes", pair.line("promote", new)));
-        let kept = audit(&pair.sites[new].directory(), Spread);
+        let said = pair.tools.must(&pair.line("promote --yes", new));
+        let kept = audit(&site::directory(&pair.sites[new]), Spread);
         await_that("the old servers are fenced", || pair.sites[old].connect(0).ask("DEL none").starts_with("READONLY"));
         let transfers = bank.close();
         let safe = said.split("acknowledged before ").nth(1).unwrap().split(".\n").next().unwrap();
@@ -168,7 +172,7 @@ fn a_promotion_leaves_no_half_transfer_and_the_old_site_sets_the_rest_aside() {
 
 /// Switches while clients write to both sites. `disturb` runs meanwhile. Returns the transfers at the old and at the new source.
 fn switch(pair: &mut Pair, old: usize, disturb: impl FnOnce(&mut Pair)) -> [Vec<Transfer>; 2] {
-    let banks = [old, 1 - old].map(|at| Bank::open(&pair.sites[at].directory(), Spread));
+    let banks = [old, 1 - old].map(|at| Bank::open(&site::directory(&pair.sites[at]), Spread));
     banks[0].go_on(20);
     let mut order = pair.tools.start(&pair.line("switch", 1 - old));
     disturb(pair);
@@ -213,7 +217,7 @@ fn a_switch_loses_nothing_and_never_opens_both_sites_whichever_link_dies_at_whic
 #[test]
 fn a_distant_standby_is_close_behind_and_takes_over_quickly() {
     let mut pair = Pair::of([3, 2], ONE_WAY);
-    let bank = Bank::open(&pair.sites[0].directory(), Spread);
+    let bank = Bank::open(&site::directory(&pair.sites[0]), Spread);
     let [mut writer, mut reader] = [0, 1].map(|at| pair.sites[at].connect(0));
     let mut lags = Vec::from_iter((0..size(10, 500)).map(|number| {
         writer.order(&format!("SET mark:{number} 1"));
@@ -238,15 +242,13 @@ fn a_distant_standby_is_close_behind_and_takes_over_quickly() {
 #[test]
 fn a_partition_shows_as_lag_and_needs_no_new_copy() {
     let pair = Pair::of([3, 2], Duration::ZERO);
-    let bank = Bank::open(&pair.sites[0].directory(), Spread);
+    let bank = Bank::open(&site::directory(&pair.sites[0]), Spread);
     let length = Duration::from_secs(size(0, 600));
     bank.go_on(20);
     pair.network.set_cut(true);
     let cut = Instant::now();
     for at in [0, 1] {
-        await_that("the link names the reason", || {
-            pair.status(at)["problem"].as_str().is_some_and(|problem| problem.contains("other link"))
-        });
+        pair.await_status(at, "problem", "other link");
     }
     while cut.elapsed() < length {
         bank.go_on(100);
@@ -258,12 +260,7 @@ fn a_partition_shows_as_lag_and_needs_no_new_copy() {
     let healed = Instant::now();
     let transfers = bank.close();
     pair.await_source();
-    println!(
-        "after {:.0?} and {} transfers, it has caught up in {:.1?}",
-        healed - cut,
-        transfers.len(),
-        healed.elapsed()
-    );
+    println!("cut for {:.0?}, {} transfers, caught up in {:.1?}", healed - cut, transfers.len(), healed.elapsed());
     pair.require_equal(0, &transfers);
     assert_eq!(pair.copies(), 3);
 }
@@ -273,7 +270,7 @@ fn a_fenced_site_counts_as_down_and_loses_its_late_users_when_it_rejoins() {
     let mut pair = Pair::of([1, 1], Duration::ZERO);
     pair.links[0].kill();
     pair.sites[0].connect(0).order("ACL SETUSER late on");
-    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.tools.must(&pair.line("promote --yes", 1));
     pair.links[0].restart();
     await_that("the servers know the new term", || pair.sites[0].node(0).info("journal0").contains("term=2"));
     await_that("the old link knows", || pair.status(0)["role"] == "fenced");
@@ -300,12 +297,12 @@ fn a_link_without_its_directory_replaces_only_keys_of_its_own_source() {
         pair.lose_directory(at);
     }
     // Its snapshot has the record of the site, but not the key.
-    pair.sites[0].restart_with_databases(16);
+    pair.sites[0][0].restart_as(Make::Ours, &["--databases", "16"]);
     for link in &mut pair.links {
         link.restart();
     }
-    await_that("the standby refuses", || pair.status(1)["problem"].to_string().contains("lacks writes"));
-    pair.tools.must(&format!("{} --yes --partial", pair.line("promote", 1)));
+    pair.await_status(1, "problem", "lacks writes");
+    pair.tools.must(&pair.line("promote --yes --partial", 1));
     assert_eq!(pair.sites[1].connect(0).ask("GET last; SET next 1"), "copy; OK");
 }
 
@@ -322,17 +319,14 @@ fn a_switch_closes_the_subscribers_of_the_former_source() {
 fn a_cloned_link_waits_and_a_replaced_one_opens_nothing() {
     let mut pair = Pair::of([1, 1], Duration::ZERO);
     pair.links[0].kill();
-    await_that("the link is gone", || pair.status(1)["other"].to_string().contains("not connected"));
+    pair.await_status(1, "other", "not connected");
     let [east, west] = [0, 1].map(|at| pair.sites[at].node(0));
     std::fs::create_dir(pair.tools.path("clone")).unwrap();
     std::fs::copy(pair.tools.path("site-0/link-state"), pair.tools.path("clone/link-state")).unwrap();
     let own = format!("127.0.0.1:{}", free_port());
-    let clone = pair.tools.start(&format!(
-        "link serve {} --dir clone --listen {own} --peer {}",
-        east.address(),
-        pair.addresses[1]
-    ));
-    await_that("the clone is in charge", || pair.status(1)["other"].to_string().contains("source"));
+    let peer = pair.addresses[1];
+    let clone = pair.tools.start(&format!("link serve {} --dir clone --listen {own} --peer {peer}", east.address()));
+    pair.await_status(1, "other", "source");
     pair.links[0].restart();
     await_that("the clone waits", || clone.log().contains("another process is the link"));
     pair.await_source();
@@ -364,7 +358,7 @@ fn a_standby_is_promoted_although_its_link_cannot_write_its_directory() {
     let mut pair = Pair::of([1, 1], Duration::ZERO);
     pair.links[0].kill();
     std::fs::create_dir(pair.tools.path("site-1/link-state.new")).unwrap();
-    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.tools.must(&pair.line("promote --yes", 1));
     pair.links[1].restart();
     await_that("the next process finds the role", || pair.status(1)["role"] == "source");
     assert_eq!(pair.sites[1].node(0).ask("INCR invoice"), "1");
@@ -377,20 +371,20 @@ fn only_a_partial_promotion_leaves_out_the_writes_that_do_not_fit() {
     pair.await_source();
     pair.sites[1].node(0).order("CONFIG SET maxmemory 1");
     pair.sites[0].node(0).order("SET late 1");
-    await_that("the link says so", || pair.status(1)["problem"].to_string().contains("don't fit"));
+    pair.await_status(1, "problem", "don't fit");
     pair.links[0].kill();
-    pair.tools.run(&format!("{} --yes", pair.line("promote", 1))).require(1, "nothing was changed");
-    pair.tools.must(&format!("{} --yes --partial", pair.line("promote", 1)));
+    pair.tools.run(&pair.line("promote --yes", 1)).require(1, "nothing was changed");
+    pair.tools.must(&pair.line("promote --yes --partial", 1));
     assert_eq!(pair.sites[1].node(0).ask("GET late; DEL early"), "nil; 1");
 }
 
 #[test]
 fn a_standby_goes_on_when_it_has_got_the_databases_that_it_lacked() {
     let mut pair = Pair::of([1, 1], Duration::ZERO);
-    pair.sites[1].restart_with_databases(4);
+    pair.sites[1][0].restart_as(Make::Ours, &["--databases", "4"]);
     assert_eq!(pair.sites[0].connect(0).ask("SELECT 9; SET key 1"), "OK; OK");
-    await_that("the link says so", || pair.status(1)["problem"].to_string().contains("too few databases"));
-    pair.sites[1].restart_with_databases(16);
+    pair.await_status(1, "problem", "too few databases");
+    pair.sites[1][0].restart_as(Make::Ours, &["--databases", "16"]);
     await_data("the write arrives", || pair.sites[1].node(0).ask("SELECT 9; GET key") == "OK; 1");
 }
 
@@ -413,7 +407,7 @@ fn a_standby_keeps_its_keys_at_a_break_and_stays_closed_after_a_restart() {
     pair.sites[0].node(0).order("SET old 1");
     pair.await_source();
     pair.links[0].kill();
-    pair.sites[0].restart_with_databases(16);
+    pair.sites[0][0].restart_as(Make::Ours, &["--databases", "16"]);
     pair.sites[0].node(0).order("MSET new 1 newer 2");
     pair.links[0].restart();
     await_that("the standby says why it waits", || {
@@ -428,7 +422,7 @@ fn a_standby_keeps_its_keys_at_a_break_and_stays_closed_after_a_restart() {
     await_data("the standby follows", || pair.sites[1].node(0).ask("MGET old new") == "[nil 1]");
 
     pair.links[1].kill();
-    pair.sites[1].restart_with_databases(16);
+    pair.sites[1][0].restart_as(Make::Ours, &["--databases", "16"]);
     assert!(pair.sites[1].node(0).ask("SET stray 1").starts_with("READONLY"));
     assert!(pair.sites[1].node(0).ask("GET new").starts_with("LOADING"));
     pair.links[1].restart();
@@ -443,11 +437,8 @@ fn slots_that_leave_a_shard_while_the_link_is_down_are_no_break() {
     pair.links[0].kill();
     let [giver, taker] = [0, 1].map(|at| pair.sites[0].node(at));
     let slots = giver.own_slots();
-    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {} {} NODE {}", slots[0], slots[slots.len() - 1], taker.id());
-    await_that("the shard is gone", || {
-        giver.ask(&order);
-        taker.own_slots().contains(&slots[0]) && giver.own_slots().is_empty()
-    });
+    move_slots(giver, slots[0], slots[slots.len() - 1], taker);
+    assert!(giver.own_slots().is_empty());
     giver.signal("-STOP");
     pair.links[0].restart();
     pair.await_source();
@@ -460,7 +451,7 @@ fn a_switch_refuses_a_standby_with_too_little_memory_unless_it_is_forced() {
     let west = pair.sites[1].node(0);
     west.order("CONFIG SET notify-keyspace-events Ex");
     west.order(&format!("CONFIG SET maxmemory {}", west.figure("used_memory") / 2));
-    await_that("the status has the blocker", || pair.status(0)["blockers"].to_string().contains("too little memory"));
+    pair.await_status(0, "blockers", "too little memory");
     pair.tools.run(&pair.line("switch --to", 1)).require_refusal("too little memory");
     pair.sites[0].node(0).order("FLUSHALL");
     assert!(pair.tools.must(&pair.line("switch --force --to", 1)).contains("notify-keyspace-events"));
@@ -472,7 +463,7 @@ fn the_old_site_sets_the_deletions_of_clients_aside_but_no_expiry() {
     pair.links[0].kill();
     assert_eq!(pair.sites[0].node(0).ask("SET expired 1 PX 1; SET deleted 1; DEL deleted"), "OK; OK; 1");
     pair.sites[0].node(0).await_info("expired_keys", "1");
-    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.tools.must(&pair.line("promote --yes", 1));
     pair.links[0].restart();
     await_that("the old link knows", || pair.status(0)["role"] == "fenced");
     let saved = std::fs::read_to_string(&pair.tools.files("site-0/set-aside")[0]).unwrap();
@@ -481,19 +472,19 @@ fn the_old_site_sets_the_deletions_of_clients_aside_but_no_expiry() {
 
 #[test]
 fn the_old_site_sets_only_its_late_functions_and_users_aside() {
-    let mut pair = Pair::start(vec![Site::start(1, 0).filled(), Site::start(1, 0)], Duration::ZERO);
+    let mut pair = Pair::start(vec![site::filled(1, 0), site::start(1, 0)], Duration::ZERO);
     pair.links[0].kill();
     let [mut east, mut west] = [0, 1].map(|at| pair.sites[at].connect(0));
     assert_eq!(east.ask_words(&["FUNCTION", "LOAD", LIBRARY]), "late");
     assert_eq!(east.ask("ACL SETUSER late on >secret; FUNCTION DELETE answers"), "OK; OK");
-    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.tools.must(&pair.line("promote --yes", 1));
     west.order("ACL SETUSER app >newer");
     pair.links[0].restart();
     await_that("the old link knows", || pair.status(0)["role"] == "fenced");
     let files = pair.tools.files("site-0/set-aside");
     let (removals, writes): (Vec<_>, Vec<_>) =
         files.iter().partition(|file| file.to_string_lossy().contains("deleted-or-lost"));
-    pair.tools.must(&format!("set-aside replay {} {}", writes[0].display(), pair.sites[1].address()));
+    pair.tools.must(&format!("set-aside replay {} {}", writes[0].display(), pair.sites[1].plain_address(0)));
     assert_eq!(west.ask("FCALL late 0; FCALL answer 0; AUTH late secret; AUTH app newer"), "7; 42; OK; OK");
     assert!(pair.tools.must(&format!("set-aside show {}", removals[0].display())).contains(r#""DELETE" "answers""#));
 }
@@ -553,12 +544,12 @@ fn promote_after_loss_of_directory(loses_record: bool) {
         forget_link(pair.sites[0].node(0));
     }
     pair.sites[0].node(0).order("SET late 1");
-    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.tools.must(&pair.line("promote --yes", 1));
     pair.links[0].restart();
-    await_that("the late key is set aside", || pair.status(0)["problem"].to_string().contains("has all keys"));
-    pair.tools.run(&format!("{} --yes", pair.line("promote", 0))).require(1, "To return without a loss");
+    pair.await_status(0, "problem", "has all keys");
+    pair.tools.run(&pair.line("promote --yes", 0)).require(1, "To return without a loss");
     let snapshot = &pair.tools.files("site-0/set-aside")[0];
-    let replay = format!("set-aside replay {} {}", snapshot.display(), pair.sites[1].address());
+    let replay = format!("set-aside replay {} {}", snapshot.display(), pair.sites[1].plain_address(0));
     pair.tools.run(&replay).require(1, "deleted since");
     assert!(pair.tools.must(&format!("{replay} --yes")).contains("Applied 1 write"));
     assert!(pair.sites[0].node(0).ask("SET split 1").starts_with("READONLY"));
@@ -571,7 +562,7 @@ fn a_promotion_fences_a_shard_that_the_old_link_has_never_met() {
     let mut pair = Pair::of([2, 1], Duration::ZERO);
     pair.links[0].kill();
     forget_link(pair.sites[0].node(1));
-    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.tools.must(&pair.line("promote --yes", 1));
     pair.sites[0].node(1).await_info("journal_read_only", "1");
 }
 
@@ -581,14 +572,14 @@ fn a_replaced_site_that_returns_is_fenced_and_not_taken_for_the_peer() {
     pair.links[0].kill();
     // It obeys no fence until its link is back, like a server that is down.
     forget_link(pair.sites[0].node(0));
-    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.tools.must(&pair.line("promote --yes", 1));
     pair.links[1].kill();
-    let heir = Site::start(1, 0);
+    let heir = site::start(1, 0);
     let west = pair.addresses[1];
     let north = format!("127.0.0.1:{}", free_port());
     let _links = [
         format!("link serve {} --dir site-1 --listen {west} --peer {north}", pair.sites[1].node(0).address()),
-        format!("link serve {} --dir north --listen {north} --peer {west} --standby", heir.address()),
+        format!("link serve {} --dir north --listen {north} --peer {west} --standby", heir.plain_address(0)),
     ]
     .map(|line| pair.tools.start(&line));
     await_that("the new site follows", || pair.tools.run(&format!("link status {north}")).is_ok());
@@ -607,13 +598,14 @@ fn a_fenced_site_is_promoted_when_the_other_one_is_lost_too_and_a_rebuilt_one_fo
     pair.sites[0].node(0).await_info("journal_read_only", "1");
     pair.lose_directory(1);
     pair.links[0].restart();
-    await_that("the link finds the fence", || pair.status(0)["problem"].to_string().contains("promote here"));
+    pair.await_status(0, "problem", "promote here");
     assert!(pair.tools.must(&pair.line("promote --yes", 0)).contains("lacks all writes"));
     pair.sites[0].node(0).order("SET a 1");
 
-    let rebuilt = Site::start(1, 0);
+    let rebuilt = site::start(1, 0);
     let [east, west] = pair.addresses;
-    let _link =
-        pair.tools.start(&format!("link serve {} --dir site-1 --listen {west} --peer {east}", rebuilt.address()));
+    let _link = pair
+        .tools
+        .start(&format!("link serve {} --dir site-1 --listen {west} --peer {east}", rebuilt.plain_address(0)));
     await_data("the rebuilt site follows", || rebuilt.node(0).ask("GET a") == "1");
 }

@@ -1,21 +1,29 @@
 //! Runs the commands of the manual in a directory of their own.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
-use quorate_interop::{Process, Ran, Server, await_that, free_port, quorate, signal};
+use quorate_interop::{Process, Ran, await_that, quorate, signal};
 use serde_json::Value;
 use tempfile::{NamedTempFile, TempDir};
+
+use super::now;
+
+/// Options with which a backup is up to date within moments.
+pub(super) const QUICK: &str = "--dir spool --upload-every 100ms";
 
 pub(super) struct Tools {
     directory: TempDir,
     pub(super) environment: Vec<(String, String)>,
+    /// The place of the backup.
+    pub(super) location: String,
 }
 
 impl Tools {
     pub(super) fn new() -> Tools {
         let secret = ("QUORATE_LINK_SECRET".to_owned(), "a secret of the test".to_owned());
-        Tools { directory: tempfile::tempdir().unwrap(), environment: vec![secret] }
+        Tools { directory: tempfile::tempdir().unwrap(), environment: vec![secret], location: "archive".to_owned() }
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
@@ -52,13 +60,26 @@ impl Tools {
         self.run(&format!("{line} --json")).json()
     }
 
-    /// Starts the link of a migration, and waits until it follows. Returns its address, too.
-    pub(super) fn start_migration(&self, from: &Server, to: &Server) -> (Service, String) {
-        let at = format!("127.0.0.1:{}", free_port());
-        let link =
-            self.start(&format!("link serve {} --dir link --listen {at} --from {}", to.address(), from.address()));
-        await_that("the link follows", || self.run(&format!("link status {at}")).is_ok());
-        (link, at)
+    /// The first and the last time that can be restored.
+    pub(super) fn span(&self) -> Option<(i64, i64)> {
+        let list = self.json(&format!("backup list {}", self.location));
+        let ranges = list["ranges"].as_array()?;
+        ranges.first()?["from_ms"].as_i64().zip(ranges.last()?["to_ms"].as_i64())
+    }
+
+    /// Waits until the backup has all writes up to now.
+    #[track_caller]
+    pub(super) fn await_upload(&self) {
+        let asked = now();
+        await_that("the backup is up to date", || self.span().is_some_and(|(_, last)| last > asked));
+    }
+
+    /// Starts a backup with these options, and waits for its first upload.
+    #[track_caller]
+    pub(super) fn record(&self, source: SocketAddr, options: &str) -> Service {
+        let backup = self.start(&format!("backup run {source} {} {options}", self.location));
+        self.await_upload();
+        backup
     }
 
     pub(super) fn start(&self, line: &str) -> Service {
