@@ -11,9 +11,8 @@ const EMPTY_NAMES: &[&str] = &["utils", "util", "common", "manager", "helper", "
 /// Macros for unfinished work, or for debugging.
 const UNDONE: &[&str] = &["todo", "unimplemented", "dbg"];
 /// Files whose tests may sleep, with reasons.
-const SLEEPERS: &[(&str, &str)] = &[
-    ("crates/interop/tests/it/compatibility/applications/redis_rs.rs", "the manual's code pauses between attempts"),
-];
+const SLEEPERS: &[(&str, &str)] =
+    &[("crates/interop/tests/it/compatibility/applications/redis_rs.rs", "the manual's code pauses between attempts")];
 
 pub(super) fn check(sources: &Sources<'_>, found: &mut Findings) {
     for source in &sources.0 {
