@@ -23,6 +23,9 @@ const OPTIONS: &[&str] = &[
 const POLL: Duration = Duration::from_millis(25);
 
 /// A browser with one window. It ends with the test.
+///
+/// # Panics
+/// All functions panic if the browser does not start, or refuses a step.
 #[derive(Debug)]
 pub struct Browser {
     _driver: Process,
@@ -32,18 +35,12 @@ pub struct Browser {
 
 impl Browser {
     /// Starts a browser with a window of this size in pixels. Without Chromium, prints a line and returns `None`.
-    ///
-    /// # Panics
-    /// If it does not start.
     pub fn start(width: u32, height: u32) -> Option<Browser> {
         // Without a graphics card, one animation keeps a processor busy.
         Browser::start_with(width, height, &["--force-prefers-reduced-motion"])
     }
 
     /// Like [`Browser::start`], and plays the animations of the page.
-    ///
-    /// # Panics
-    /// If it does not start.
     pub fn start_animated(width: u32, height: u32) -> Option<Browser> {
         Browser::start_with(width, height, &[])
     }
@@ -112,18 +109,13 @@ impl Browser {
     /// If that takes more than 90 s. The message contains the text of the page.
     pub fn await_that(&self, script: &str) -> Duration {
         let start = Instant::now();
-        loop {
-            let value = self.run(script);
-            if value != Value::Null && value != false && value != "" && value != 0 {
-                return start.elapsed();
-            }
-            assert_in_time!(
-                start.elapsed() < 3 * TIMEOUT,
-                "timed out after 90 s waiting for {script}\n{}",
-                self.run("return document.body.innerText")
-            );
+        let falsy = [Value::Null, json!(false), json!(""), json!(0)];
+        while falsy.contains(&self.run(script)) {
+            let page = || self.run("return document.body.innerText");
+            assert_in_time!(start.elapsed() < 3 * TIMEOUT, "timed out after 90 s waiting for {script}\n{}", page());
             std::thread::park_timeout(POLL);
         }
+        start.elapsed()
     }
 
     /// Saves a screenshot of the page as PNG, if `UPDATE_DOCS` is set. No test looks at it.

@@ -12,6 +12,9 @@ use crate::{Process, await_that, free_port, http, quorate, repository};
 pub const TOKEN: &str = "a token for tests";
 
 /// A dashboard. It ends with the test.
+///
+/// # Panics
+/// All functions that return no `Option` panic if it does not answer with text. Those that wait panic after 60 s.
 #[derive(Debug)]
 pub struct Dashboard {
     _process: Process,
@@ -20,9 +23,6 @@ pub struct Dashboard {
 
 impl Dashboard {
     /// Starts a dashboard for these nodes, and waits until it answers.
-    ///
-    /// # Panics
-    /// If it does not answer within 60 s.
     pub fn watch(addresses: &[SocketAddr], options: &[&str]) -> Dashboard {
         // Nodes on a busy machine may answer late.
         Dashboard::watch_with(addresses, &[&["--timeout", "8000"], options].concat(), None)
@@ -48,9 +48,6 @@ impl Dashboard {
     }
 
     /// Sends a GET request. Returns the status, the header as text, and the body.
-    ///
-    /// # Panics
-    /// If the dashboard does not answer with text.
     pub fn get(&self, path: &str, host: &str) -> (u16, String, String) {
         let answer = http::send(self.port, &format!("GET {path}"), &format!("Host: {host}"), "");
         let answer = answer.expect("the dashboard answers");
@@ -60,9 +57,6 @@ impl Dashboard {
     }
 
     /// Sends a POST request with these header lines.
-    ///
-    /// # Panics
-    /// If the dashboard does not answer.
     pub fn post(&self, path: &str, body: &Value, headers: &str) -> (u16, Value) {
         let answer = http::send(self.port, &format!("POST {path}"), headers, &body.to_string());
         let (status, text) = answer.and_then(http::read).expect("the dashboard answers");
@@ -70,9 +64,6 @@ impl Dashboard {
     }
 
     /// Sends a POST request as the dashboard's own page does, with the token.
-    ///
-    /// # Panics
-    /// If the dashboard does not answer.
     pub fn order(&self, path: &str, body: &Value) -> (u16, Value) {
         let origin = format!("Origin: http://127.0.0.1:{}", self.port);
         let kind = "Content-Type: application/json";
@@ -88,12 +79,20 @@ impl Dashboard {
         self.json("/api/state")
     }
 
+    /// Waits until its state fits.
+    #[track_caller]
+    pub fn await_state(&self, what: &str, mut fits: impl FnMut(&Value) -> bool) {
+        await_that(what, || fits(&self.state().expect("the dashboard answers")));
+    }
+
     /// Waits until the deployment has a problem with this text.
-    ///
-    /// # Panics
-    /// If that takes more than 60 s.
     pub fn await_problem(&self, text: &str) {
-        await_that(text, || self.state().is_some_and(|state| state["problems"].to_string().contains(text)));
+        self.await_state(text, |state| state["problems"].to_string().contains(text));
+    }
+
+    /// Waits until the deployment is healthy, and so many nodes answer.
+    pub fn await_healthy(&self, count: usize) {
+        self.await_state("all nodes are healthy", |state| state["verdict"] == "healthy" && count_up(state) == count);
     }
 
     /// Plans an action and carries it out. Returns when the dashboard reports that it is done.
@@ -105,8 +104,7 @@ impl Dashboard {
         assert_eq!(status, 200, "{plan}");
         let (status, job) = self.order("/api/perform", &json!({ "plan": plan["plan"] }));
         assert_eq!((status, &job["job"]), (200, &plan["plan"]), "{job}");
-        await_that("the job is done", || {
-            let state = self.state().expect("the dashboard answers");
+        self.await_state("the job is done", |state| {
             let mut jobs = state["jobs"].as_array().into_iter().flatten();
             let job = jobs.find(|one| one["job"] == plan["plan"]).expect("the job is shown");
             assert_ne!(job["state"], "failed", "{job}");
@@ -140,6 +138,23 @@ impl Browser {
         let field = format!("document.querySelector({selector:?})");
         self.await_that(&format!("return {field}"));
         self.run(&format!("const field = {field}; field.value = {}; field.form.requestSubmit()", json!(value)));
+    }
+
+    /// Waits until a script returns a true value on a phone, and then in the window. Saves a picture of each.
+    pub fn await_at_both_widths(&self, script: &str, picture: &str) {
+        self.emulate_phone();
+        self.await_that(script);
+        self.save_picture(&format!("{picture}-phone.png"));
+        self.end_emulation();
+        self.await_that(script);
+        self.save_picture(&format!("{picture}.png"));
+    }
+
+    /// Saves a picture, and requires that the page has no barriers.
+    #[track_caller]
+    pub fn examine(&self, picture: &str) {
+        self.save_picture(picture);
+        self.require_no_barriers();
     }
 
     /// Saves a screenshot in `target/dashboard`.

@@ -4,37 +4,30 @@ use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::num::NonZeroU16;
 use std::os::fd::OwnedFd;
-use std::process::{Child, Command, ExitStatus};
-use std::sync::{Arc, Mutex};
+use std::process::{Command, ExitStatus};
 use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 
-use crate::server::{TIMEOUT, pause};
+use crate::{Process, Shared, TIMEOUT, assert_in_time, pause};
 
-/// A program and its terminal. The program is killed with the test.
+/// A program and its terminal. The program ends with the test.
+///
+/// # Panics
+/// All functions panic if the program can't be started, or the terminal is closed.
 pub struct PseudoTerminal {
-    child: Child,
+    child: Process,
     keyboard: File,
     /// The program's side. It stays open, so that its settings can be read after the program has ended.
     line: OwnedFd,
-    screen: Arc<Mutex<vt100::Parser>>,
-}
-
-impl std::fmt::Debug for PseudoTerminal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:?}:\n{}", self.child, self.text())
-    }
+    screen: Shared<vt100::Parser>,
 }
 
 impl PseudoTerminal {
     /// Starts a program in a terminal of this size. It is the program's controlling terminal, so a new size sends
     /// SIGWINCH.
-    ///
-    /// # Panics
-    /// If it can't be started.
     pub fn start(program: &Command, (columns, rows): (u16, u16)) -> PseudoTerminal {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let keyboard = openpt(flags).expect("the system has pseudo-terminals");
@@ -45,22 +38,22 @@ impl PseudoTerminal {
         let side = || line.try_clone().expect("a descriptor can be duplicated");
         let mut command = Command::new("setsid");
         command.arg("--ctty").arg(program.get_program()).args(program.get_args()).env("TERM", "xterm-256color");
-        let child = command.stdin(side()).stdout(side()).stderr(side()).spawn().expect("the program can be started");
-        let screen = Arc::new(Mutex::new(vt100::Parser::new(some(rows), some(columns), 0)));
+        let child = Process::start(command.stdin(side()).stdout(side()).stderr(side()));
+        let screen = Shared::from(vt100::Parser::new(some(rows), some(columns), 0));
         let mut output = keyboard.try_clone().expect("a descriptor can be duplicated");
-        let seen = Arc::clone(&screen);
+        let seen = screen.clone();
         std::thread::spawn(move || {
             let mut chunk = [0; 4096];
             // The read fails when the last descriptor of the other side is closed.
             while let Ok(read @ 1..) = output.read(&mut chunk) {
-                seen.lock().expect("no thread panics here").process(&chunk[..read]);
+                seen.lock().process(&chunk[..read]);
             }
         });
         PseudoTerminal { child, keyboard, line, screen }
     }
 
     pub fn text(&self) -> String {
-        self.screen.lock().expect("no thread panics here").screen().contents()
+        self.screen.lock().screen().contents()
     }
 
     /// Waits until the screen shows `text`.
@@ -72,25 +65,19 @@ impl PseudoTerminal {
         while !self.text().contains(text) {
             let ended = self.child.try_wait().expect("it is a child process");
             assert!(ended.is_none(), "screen lacks {text}; {ended:?}\n{}", self.text());
-            crate::assert_in_time!(Instant::now() < deadline, "screen lacks {text}\n{}", self.text());
+            assert_in_time!(Instant::now() < deadline, "screen lacks {text}\n{}", self.text());
             pause();
         }
     }
 
     /// Types `keys`.
-    ///
-    /// # Panics
-    /// If the terminal is closed.
     pub fn press(&mut self, keys: &str) {
         self.keyboard.write_all(keys.as_bytes()).expect("the terminal accepts input");
     }
 
     /// Changes the size of the terminal, as a window does.
-    ///
-    /// # Panics
-    /// If the terminal is closed.
     pub fn resize(&mut self, columns: u16, rows: u16) {
-        self.screen.lock().expect("no thread panics here").screen_mut().set_size(some(rows), some(columns));
+        self.screen.lock().screen_mut().set_size(some(rows), some(columns));
         tcsetwinsize(&self.line, size(columns, rows)).expect("a terminal has a size");
     }
 
@@ -109,18 +96,15 @@ impl PseudoTerminal {
     /// cursor.
     pub fn end(mut self) -> ExitStatus {
         let deadline = Instant::now() + 2 * TIMEOUT;
-        let status = loop {
-            if let Some(status) = self.child.try_wait().expect("it is a child process") {
-                break status;
-            }
-            crate::assert_in_time!(Instant::now() < deadline, "the program does not end:\n{}", self.text());
+        while !self.child.has_ended() {
+            assert_in_time!(Instant::now() < deadline, "the program does not end:\n{}", self.text());
             pause();
-        };
+        }
         let modes = tcgetattr(&self.line).expect("a terminal has settings").local_modes;
         let usual = LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
         assert!(modes.contains(usual), "the program left the terminal in raw mode: {modes:?}");
         let is_given_back = || {
-            let parser = self.screen.lock().expect("no thread panics here");
+            let parser = self.screen.lock();
             !parser.screen().alternate_screen() && !parser.screen().hide_cursor()
         };
         // The last output may still be on its way.
@@ -128,15 +112,7 @@ impl PseudoTerminal {
             assert!(Instant::now() < deadline, "the program did not restore the screen:\n{}", self.text());
             pause();
         }
-        status
-    }
-}
-
-impl Drop for PseudoTerminal {
-    fn drop(&mut self) {
-        // The program may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.child.wait().expect("it is a child process")
     }
 }
 

@@ -5,9 +5,9 @@
 mod node;
 mod readme_picture;
 mod safety;
-pub(crate) mod status;
+mod status;
 mod top;
-pub(crate) mod views;
+mod views;
 
 use std::net::{SocketAddr, TcpListener};
 
@@ -25,8 +25,7 @@ fn remove_dead_node(browser: &Browser, dashboard: &Dashboard, killed: SocketAddr
     });
     browser.click("#table tbody tr.down");
     let remove = "[...document.querySelectorAll('#drawer button')].find(one => one.textContent === 'Remove…')";
-    browser.await_that(&format!("return {remove}"));
-    browser.run(&format!("{remove}.click()"));
+    browser.await_that(&format!("const button = {remove}; button?.click(); return !!button"));
     assert!(confirm(browser) >= 1);
 }
 
@@ -55,8 +54,7 @@ fn follow_a_cluster(make: Make) {
     let colours = "return [...document.querySelectorAll('.shard-name[class*=\" c\"]')].map(head => head.className)";
     let before = browser.run(colours);
     assert_eq!(before.as_array().unwrap().len(), 3, "{before}");
-    browser.save_picture(&format!("{make:?}-cluster.png"));
-    browser.require_no_barriers();
+    browser.examine(&format!("{make:?}-cluster.png"));
 
     let killed = nodes.remove(1).address();
     let seen = browser.await_that("return document.querySelector('#verdict').textContent !== 'healthy'");
@@ -72,18 +70,16 @@ fn follow_a_cluster(make: Make) {
     browser.run("document.querySelector('#dialog').close()");
 
     remove_dead_node(&browser, &dashboard, killed);
-    let done = |count: usize| format!("return document.querySelectorAll('.job[data-state=done]').length === {count}");
-    browser.await_that(&done(1));
+    browser.await_count(".job[data-state=done]", 1);
     browser.click("#actions");
     browser.click("[data-action=rebalance]");
     assert_eq!(confirm(&browser), 1);
     browser.await_count(".job progress", 2);
     browser.save_picture(&format!("{make:?}-rebalance.png"));
-    browser.await_that(&done(2));
+    browser.await_count(".job[data-state=done]", 2);
     browser.run("document.querySelectorAll('.job .close').forEach(button => button.click())");
     browser.await_count(".job", 0);
-    await_that("every primary has its share", || {
-        let state = dashboard.state().unwrap();
+    dashboard.await_state("every primary has its share", |state| {
         let nodes = state["nodes"].as_array().unwrap();
         let live = nodes.iter().filter(|node| node["state"] == "up");
         let mut slots: Vec<u64> = live.filter_map(|node| node["cluster"]["slots"].as_u64()).collect();
@@ -268,7 +264,7 @@ fn what_can_t_be_watched_is_said_and_tried_again() {
     let dashboard = Dashboard::watch(&[server.address()], &[]);
     dashboard.await_problem("access denied: NOAUTH");
     client.order("AUTH secret; CONFIG SET requirepass ");
-    await_that("the deployment is healthy", || dashboard.state().is_some_and(|state| state["verdict"] == "healthy"));
+    dashboard.await_healthy(1);
 }
 
 /// The slots of three primaries, of which the second must give 60 to the first.
@@ -283,10 +279,9 @@ fn is_complete(state: &Value) -> bool {
 /// Rebalances a cluster with the slots [`UNEVEN`] on the dashboard.
 fn rebalance(nodes: &[SocketAddr], options: &[&str], how: &str) {
     let dashboard = Dashboard::watch(&nodes[..1], &[&["--actions"], options].concat());
-    await_that("the deployment is healthy, and every node has a rate", || {
-        let state = dashboard.state().unwrap();
+    dashboard.await_state("the deployment is healthy, and every node has a rate", |state| {
         let seen = state["nodes"].as_array().unwrap();
-        is_complete(&state) && seen.len() == nodes.len() && seen.iter().all(|node| node["recent"].is_object())
+        is_complete(state) && seen.len() == nodes.len() && seen.iter().all(|node| node["recent"].is_object())
     });
     let action = json!({ "action": "rebalance" });
     let mut status = 0;
@@ -335,7 +330,7 @@ fn rebalance_servers(make: Make, how: &str) -> Option<Hosts> {
 fn slots_move_as_a_whole_between_our_nodes_and_another_node_joins() {
     let Some(nodes) = rebalance_servers(Make::Ours, "as a whole") else { return };
     assert_eq!(nodes[1].migrations().len(), 1);
-    crate::dashboard::status::add_a_node(&nodes);
+    status::add_a_node(&nodes);
 }
 
 #[test]
@@ -355,14 +350,13 @@ fn slots_move_in_a_cluster_that_is_watched_over_tls() {
 fn a_deployment_that_vanishes_and_returns_is_followed() {
     let Some(mut all) = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 2], "") else { return };
     let dashboard = Dashboard::watch(&[all.servers[0].address()], &[]);
-    let is = |verdict: &str| dashboard.state().is_some_and(|state| state["verdict"] == verdict);
-    await_that("the deployment is healthy", || is("healthy"));
-    await_that("the Sentinels are found", || dashboard.state().is_some_and(|state| state["groups"][0]["name"] == NAME));
+    dashboard.await_healthy(4);
+    dashboard.await_state("the Sentinels are found", |state| state["groups"][0]["name"] == NAME);
     for server in all.servers.iter_mut().chain(&mut all.sentinels) {
         server.kill();
     }
-    await_that("no node answers", || is("unreachable"));
+    dashboard.await_state("no node answers", |state| state["verdict"] == "unreachable");
     all.start_all(0..2);
     all.start_sentinels();
-    await_that("the deployment is healthy again", || is("healthy"));
+    dashboard.await_healthy(4);
 }

@@ -205,7 +205,7 @@ fn missing_directives(all: &mut Deployment) -> Vec<String> {
 fn every_released_name_still_works() {
     let mut all = Deployment::start();
     let watcher = Dashboard::watch(&all.places().map(|(_, process)| process.address()), &["--actions"]);
-    await_that("the dashboard reaches all nodes", || watcher.state().is_some_and(|state| count_up(&state) == 4));
+    watcher.await_state("it reaches all nodes", |state| count_up(state) == 4);
     let metrics = Shown::from(all.places().map(|(place, process)| (place, names(&process.metrics()))));
     let json = all.json(&watcher);
     let info = all.info();

@@ -10,7 +10,7 @@ fn a_primary_is_failed_over_from_its_panel_and_a_dead_node_fits_on_a_phone() {
     let [primary, replica] = Server::pair(Make::Ours, &[]).unwrap();
     primary.ask("SET only key");
     let dashboard = Dashboard::watch(&[primary.address(), replica.address()], &["--actions"]);
-    crate::dashboard::status::await_nodes(&dashboard, 2);
+    dashboard.await_healthy(2);
     let address = primary.address().to_string();
     let browser = Browser::start(390, 844);
     if let Some(browser) = &browser {
@@ -20,7 +20,7 @@ fn a_primary_is_failed_over_from_its_panel_and_a_dead_node_fits_on_a_phone() {
         browser.await_that(
             "return /^\\d\\d:\\d\\d:\\d\\d$/.test(document.querySelector('#throughput .end')?.textContent)",
         );
-        browser.run(&format!("document.querySelector('tr[data-address=\"{address}\"]').click()"));
+        browser.click(&format!("tr[data-address='{address}']"));
         browser.await_that("return document.querySelector('#drawer .row')?.textContent === 'Fail over…'");
         browser.click("#drawer header button");
     }
@@ -38,7 +38,7 @@ fn the_dashboard_s_questions_displace_no_entry_of_the_slow_log() {
     let server = Server::start(&["--slowlog-log-slower-than", "0", "--slowlog-max-len", "12"]);
     let dashboard = Dashboard::watch(&[server.address()], &[]);
     let samples = || dashboard.state().unwrap()["samples"].as_u64().unwrap();
-    await_that("the dashboard has reached the server", || dashboard.state().unwrap()["nodes"][0]["state"] == "up");
+    dashboard.await_state("it has reached the server", |state| state["nodes"][0]["state"] == "up");
     let mut client = server.connect();
     // The name hides only questions about the server.
     client.ask("CLIENT SETNAME quorate-observer");

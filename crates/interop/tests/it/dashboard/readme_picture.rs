@@ -1,27 +1,11 @@
 //! Shows the dashboard's first screen for the deployment of the README: healthy, degraded and after a failover, also on a phone. With
 //! `UPDATE_DOCS=1`, it writes the README's picture, after some minutes of load that fill the charts.
 
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::time::Duration;
-
 use quorate_interop::browser::Browser;
 use quorate_interop::local::Local;
-use quorate_interop::{Process, free_port, quorate, repository};
-use quorate_stdx::Rng;
+use quorate_interop::{Process, free_port, localhost, quorate, repository};
 
-use crate::dashboard::views::await_points;
-
-/// Reads and writes keys until the sender of `end` is dropped.
-fn work(port: u16, end: &Receiver<()>) {
-    let mut connection = redis::Client::open(("127.0.0.1", port)).unwrap().get_connection().unwrap();
-    let mut rng = Rng::new(1);
-    while end.recv_timeout(Duration::from_millis(2)) == Err(RecvTimeoutError::Timeout) {
-        let key = format!("user:{}", rng.below(3000));
-        let request = if rng.below(10) == 0 { redis::Cmd::set(key, "a value") } else { redis::Cmd::get(key) };
-        // The picture needs only the load.
-        let _ = request.exec(&mut connection);
-    }
-}
+use super::views::{await_points, load};
 
 /// Waits for a host with this part, and returns its name.
 fn name_of(browser: &Browser, part: &str) -> String {
@@ -44,12 +28,7 @@ fn await_screen(browser: &Browser, picture: &str, members: usize) {
             && boxes.length === 7 && boxes.every((box) => box.width > 0 && box.bottom <= innerHeight)
             && page.scrollWidth <= page.clientWidth"
     );
-    browser.emulate_phone();
-    browser.await_that(&is_shown);
-    browser.save_picture(&format!("shard-{picture}-phone.png"));
-    browser.end_emulation();
-    browser.await_that(&is_shown);
-    browser.save_picture(&format!("shard-{picture}.png"));
+    browser.await_at_both_widths(&is_shown, &format!("shard-{picture}"));
 }
 
 #[test]
@@ -80,8 +59,7 @@ fn the_first_screen_shows_one_shard_healthy_degraded_and_after_a_failover() {
     if std::env::var_os("UPDATE_DOCS").is_some() {
         local.must(&format!("chaos heal {primary}"));
         await_screen(&browser, "healed", 3);
-        let (_working, end) = channel();
-        std::thread::spawn(move || work(plain_port, &end));
+        let _load = load(localhost(plain_port));
         await_points(port, 120);
         browser.run("document.documentElement.dataset.theme = 'light'; document.body.style.overflow = 'hidden'");
         browser.save_screenshot(&repository("docs/dashboard.png"));

@@ -2,6 +2,7 @@
 //!
 //! With `UPDATE_DOCS=1`, the screenshots are saved in `target/dashboard`.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -27,12 +28,7 @@ fn await_page(browser: &Browser, name: &str, verdict: &str, running_count: usize
             && document.querySelector('#survival').getBoundingClientRect().bottom <= innerHeight
             && [...document.querySelectorAll('.host.warning')].every((card) => card.querySelector('.finding').innerText)"
     );
-    browser.emulate_phone();
-    browser.await_that(&is_shown);
-    browser.save_picture(&format!("safety-{name}-{verdict}-phone.png"));
-    browser.end_emulation();
-    browser.await_that(&is_shown);
-    browser.save_picture(&format!("safety-{name}-{verdict}.png"));
+    browser.await_at_both_widths(&is_shown, &format!("safety-{name}-{verdict}"));
 }
 
 fn kill_primary(store: &mut Hosts) {
@@ -138,6 +134,24 @@ impl Played {
     }
 }
 
+/// Shows six shards. The host at `port` is in the second zone. `strike` first kills a primary, and then leaves its shard without
+/// one; it returns the number of hosts that still run.
+fn show_six_shards(browser: &Browser, name: &str, seed: SocketAddr, port: u16, mut strike: impl FnMut() -> usize) {
+    let dashboard = Dashboard::watch(&[seed], &[]);
+    browser.open(&dashboard.url());
+    await_page(browser, name, "healthy", 18, &[(SURVIVES, "Yes"), ("#leader", "6 of 6"), KEYS]);
+    browser.await_count(".cell[aria-label=eu-b] .host", 6);
+    browser.await_count(&format!(".cell[aria-label=eu-b] [data-address$=':{port}']"), 1);
+
+    await_page(browser, name, "degraded", strike(), &[("#leader", "6 of 6"), ("#copies", "no copy"), KEYS, REASON]);
+    browser.await_that("return document.querySelector('#survival .word').innerText !== 'Yes'");
+
+    let texts = [(SURVIVES, "No"), ("#leader", "5 of 6"), ("#copies", "no primary"), KEYS, LAST_KNOWN, REASON];
+    await_page(browser, name, "down", strike(), &texts);
+    browser.require_no_barriers();
+    assert_eq!(browser.console_errors(), [""; 0]);
+}
+
 #[test]
 fn six_shards_are_shown_by_zone_healthy_degraded_and_down() {
     let Some(browser) = Browser::start(1440, 1300) else { return };
@@ -148,21 +162,8 @@ fn six_shards_are_shown_by_zone_healthy_degraded_and_down() {
         let store = Arc::clone(&store);
         fake::serve(listener, move |words, caller| store.answer(own, words, caller));
     }
-    let dashboard = Dashboard::watch(&[localhost(store.ports[17])], &[]);
-    browser.open(&dashboard.url());
-    await_page(&browser, "six", "healthy", 18, &[(SURVIVES, "Yes"), ("#leader", "6 of 6"), KEYS]);
-    browser.await_count(".cell[aria-label=eu-b] .host", 6);
-    browser.await_count(&format!(".cell[aria-label=eu-b] [data-address$=':{}']", store.ports[3]), 1);
-
-    store.dead_count.store(1, Ordering::Relaxed);
-    await_page(&browser, "six", "degraded", 17, &[("#leader", "6 of 6"), ("#copies", "no copy"), KEYS, REASON]);
-    browser.await_that("return document.querySelector('#survival .word').innerText !== 'Yes'");
-
-    store.dead_count.store(2, Ordering::Relaxed);
-    let texts = [(SURVIVES, "No"), ("#leader", "5 of 6"), ("#copies", "no primary"), KEYS, LAST_KNOWN, REASON];
-    await_page(&browser, "six", "down", 16, &texts);
-    browser.require_no_barriers();
-    assert_eq!(browser.console_errors(), [""; 0]);
+    let strike = || 17 - store.dead_count.fetch_add(1, Ordering::Relaxed);
+    show_six_shards(&browser, "six", localhost(store.ports[17]), store.ports[3], strike);
 }
 
 /// Eighteen servers need the machine for themselves.
@@ -178,22 +179,13 @@ fn six_real_shards_are_shown_in_the_same_way() {
     }
     store.await_agreement();
     store.write(0..300);
-    let dashboard = Dashboard::watch(&[store[17].address()], &[]);
-    browser.open(&dashboard.url());
-    await_page(&browser, "six-real", "healthy", 18, &[(SURVIVES, "Yes"), ("#leader", "6 of 6"), KEYS]);
-    browser.await_count(".cell[aria-label=eu-b] .host", 6);
-    browser.await_count(&format!(".cell[aria-label=eu-b] [data-address$=':{}']", store[1].port()), 1);
 
     let (primaries, replicas) = store.owners_and_others();
     let port = store[primaries[0]].port().to_string();
     let followers = Vec::from_iter(replicas.into_iter().filter(|host| store[*host].info("master_port") == port));
-    store.kill_together(&primaries[..1]);
-    await_page(&browser, "six-real", "degraded", 17, &[("#leader", "6 of 6"), ("#copies", "no copy"), KEYS, REASON]);
-    browser.await_that("return document.querySelector('#survival .word').innerText !== 'Yes'");
-
-    store.kill_together(&followers);
-    let texts = [(SURVIVES, "No"), ("#leader", "5 of 6"), ("#copies", "no primary"), KEYS, LAST_KNOWN, REASON];
-    await_page(&browser, "six-real", "down", 15, &texts);
-    browser.require_no_barriers();
-    assert_eq!(browser.console_errors(), [""; 0]);
+    let mut victims = [&primaries[..1], &followers].into_iter();
+    show_six_shards(&browser, "six-real", store[17].address(), store[1].port(), || {
+        store.kill_together(victims.next().unwrap());
+        store.running().count()
+    });
 }

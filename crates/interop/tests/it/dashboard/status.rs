@@ -3,21 +3,15 @@
 
 use quorate_interop::browser::Browser;
 use quorate_interop::cluster::lone;
-use quorate_interop::dashboard::{Dashboard, count_up};
+use quorate_interop::dashboard::Dashboard;
 use quorate_interop::sentinels::{NAME, QUICK};
 use quorate_interop::{Hosts, Make, Server, await_that, cluster, free_port};
 use serde_json::{Value, json};
 
-pub(crate) fn await_nodes(dashboard: &Dashboard, count: usize) {
-    await_that("the dashboard reaches all nodes, and they are healthy", || {
-        dashboard.state().is_some_and(|state| state["verdict"] == "healthy" && count_up(&state) == count)
-    });
-}
-
 /// A node that can't join is refused, and one that joins is known to all.
-pub(crate) fn add_a_node(nodes: &[Server]) {
+pub(super) fn add_a_node(nodes: &[Server]) {
     let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
-    await_nodes(&dashboard, nodes.len());
+    dashboard.await_healthy(nodes.len());
     let add = |node: String| json!({ "action": "add", "node": node });
     let alone = Server::start(&[]);
     for (node, said) in [
@@ -39,7 +33,7 @@ pub(crate) fn add_a_node(nodes: &[Server]) {
 fn a_failover_is_done_when_all_sentinels_name_the_new_primary() {
     let Some(all) = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 3], QUICK) else { return };
     let dashboard = Dashboard::watch(&[all.sentinels[0].address()], &["--actions"]);
-    await_nodes(&dashboard, 5);
+    dashboard.await_healthy(5);
     dashboard.carry_out(&json!({ "action": "failover", "name": NAME }));
     let named: Vec<Option<u16>> = all.sentinels.iter().map(Server::named_primary).collect();
     assert_eq!(named, [Some(all.servers[1].port()); 3]);
@@ -51,7 +45,7 @@ fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
     let Some(mut all) = Hosts::watched(&[Make::Ours; 3], &[Make::Ours; 3], QUICK) else { return };
     let old = all.servers[0].port();
     let dashboard = Dashboard::watch(&[all.sentinels[0].address()], &[]);
-    await_nodes(&dashboard, 6);
+    dashboard.await_healthy(6);
     browser.open(&dashboard.url());
     browser.await_count(".graph .node", 6);
     let lines = || browser.run("return document.querySelectorAll('#timeline .event').length").as_u64().unwrap();
@@ -59,17 +53,14 @@ fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
 
     all.kill_primary();
     let mut sentences = Vec::new();
-    await_that("the Sentinels and the other replica have followed", || {
-        let state = dashboard.state().unwrap();
+    dashboard.await_state("the Sentinels and the other replica have followed", |state| {
         let told = state["stories"][0]["sentences"].as_array().into_iter().flatten();
         sentences = told.filter_map(Value::as_str).map(str::to_owned).collect();
         let is_told = |text: &str| sentences.iter().any(|sentence| sentence.contains(text));
         is_told("all three Sentinels sent clients") && is_told("one other replica followed")
     });
-    assert!(
-        sentences[0].contains(&format!("took over from 127.0.0.1:{old}, by order of a Sentinel")),
-        "{sentences:#?}"
-    );
+    let takeover = format!("took over from 127.0.0.1:{old}, by order of a Sentinel");
+    assert!(sentences[0].contains(&takeover), "{sentences:#?}");
     assert!(sentences[1].ends_with("Sentinels agreed that it was down."), "{sentences:#?}");
     assert!(sentences.len() <= 8, "{sentences:#?}");
 
@@ -86,8 +77,7 @@ fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
     // The events are there, but folded.
     browser.await_that("return document.querySelectorAll('#dialog .steps li').length > 8");
     assert_eq!(browser.run("return document.querySelectorAll('#dialog details[open]').length"), 0);
-    browser.save_picture("sentinel-failover.png");
-    browser.require_no_barriers();
+    browser.examine("sentinel-failover.png");
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
@@ -108,8 +98,7 @@ fn the_balance_is_paused_read_and_limited_on_the_page() {
     cluster.node(0).meet(&new);
     shows(&format!("Next: {} gives slots to {}", cluster.node(0).address(), new.address()));
     shows("Resume…");
-    browser.save_picture("balance.png");
-    browser.require_no_barriers();
+    browser.examine("balance.png");
     dashboard.carry_out(&order("forbid slots"));
     shows("Moves of slots are forbidden");
     shows("No change is planned");
@@ -121,7 +110,7 @@ fn a_durable_primary_shows_its_sync_set_and_the_delay_of_replies() {
     let primary = Server::configured(Make::Ours, "sync-replication yes");
     let _replica = primary.replica("sync-replication yes");
     let dashboard = Dashboard::watch(&[primary.address()], &[]);
-    await_nodes(&dashboard, 2);
+    dashboard.await_healthy(2);
     browser.open(&dashboard.url());
     browser.await_count(".graph .node", 2);
     browser.run(

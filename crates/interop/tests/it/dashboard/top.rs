@@ -3,7 +3,6 @@
 
 use std::process::Command;
 
-use quorate_client::Reply;
 use quorate_interop::pseudo_terminal::PseudoTerminal;
 use quorate_interop::{Make, Ran, Server, quorate};
 use rustix::process::Signal;
@@ -23,7 +22,7 @@ fn a_deployment_is_shown_as_it_changes() {
     terminal.await_text("healthy");
     terminal.await_text("2 nodes, nothing is wrong");
     terminal.await_text(&format!("   127.0.0.1:{}", replica.port()));
-    assert!(matches!(primary.call(&["SET", "a", "1"]), Some(Reply::Simple(_))));
+    primary.order("SET a 1");
     terminal.await_text(" 1 key ");
     terminal.press("j\r");
     terminal.await_text(&format!("replica of 127.0.0.1:{}", primary.port()));

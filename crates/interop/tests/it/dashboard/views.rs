@@ -3,15 +3,15 @@
 //! The screenshots are saved in `target/dashboard`.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use quorate_interop::browser::Browser;
-use quorate_interop::cluster::{EVEN, keys_in, slot};
+use quorate_interop::cluster::{EVEN, slot};
 use quorate_interop::dashboard::{Dashboard, TOKEN};
-use quorate_interop::{
-    Hosts, Make, Process, Server, Talk, Traffic, assert_in_time, await_that, cluster, fake, http, quorate,
-};
-use quorate_stdx::Rng;
+use quorate_interop::router::{Directory, Discovery};
+use quorate_interop::writers::{Pace, Plan, Writers};
+use quorate_interop::{Hosts, Make, Process, Server, Talk, assert_in_time, await_that, cluster, fake, http, quorate};
 use serde_json::{Value, json};
 
 const EVIL: &str = "<img src=x onerror=window.owned=1>";
@@ -49,8 +49,7 @@ fn nodes_tell_keys_only_to_clients_with_the_token() {
         for (view, text) in [("slowlog", "SET (2 arguments)"), ("clients", "127.0.0.1:"), ("locks", "3 of 3 servers")] {
             open_view(&browser, &dashboard, view);
             browser.await_text(&format!("#{view}-list"), text);
-            browser.save_picture(&format!("{view}.png"));
-            browser.require_no_barriers();
+            browser.examine(&format!("{view}.png"));
         }
         browser.click("#locks-list .link-button");
         browser.submit("#token", TOKEN);
@@ -105,8 +104,7 @@ fn with_a_plain_port_the_views_show_the_whole_cluster_and_its_spanning_keys() {
         browser.run("location.hash = 'clients'; document.querySelector('#clients-again').click()");
         browser.run("return document.querySelector('#gateways-list').textContent.includes('first{a}')") == true
     });
-    browser.save_picture("gateways.png");
-    browser.require_no_barriers();
+    browser.examine("gateways.png");
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
@@ -154,8 +152,7 @@ fn browse_keys(browser: &Browser, dashboard: &Dashboard, server: &Server) {
     };
     choose("queue");
     browser.await_count("#value tbody tr", 100);
-    browser.save_picture("keys.png");
-    browser.require_no_barriers();
+    browser.examine("keys.png");
     click_until(browser, "#value > button", "document.querySelectorAll('#value tbody tr').length === 300");
     choose("long");
     browser.await_that("return document.querySelector('#value pre')?.textContent.length === 2048");
@@ -187,8 +184,7 @@ fn use_the_command_line(browser: &Browser, dashboard: &Dashboard, server: &Serve
     expect("The rest of the reply is left out");
     run("INFO server");
     expect("# Server\n");
-    browser.save_picture("command-line.png");
-    browser.require_no_barriers();
+    browser.examine("command-line.png");
 
     run("FLUSHALL");
     browser.await_that("return document.querySelector('#run')");
@@ -240,8 +236,7 @@ fn draw_an_hour_of_latency(browser: &Browser, dashboard: &Dashboard, server: &Se
         .await_that("return /^\\d\\d:\\d\\d:\\d\\d$/.test(document.querySelector('#draw-latency .start').textContent)");
     browser
         .await_that("return document.querySelector('#draw-latency .line').getAttribute('d').split('L').length === 360");
-    browser.save_picture("hour-of-latency.png");
-    browser.require_no_barriers();
+    browser.examine("hour-of-latency.png");
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
@@ -260,26 +255,14 @@ fn the_views_of_one_server_show_its_latency_its_keys_and_the_replies_to_commands
     }
 }
 
-/// Reads and writes keys of a primary.
-fn work(primary: &Server, traffic: &Traffic) {
-    let slots = primary.own_slots();
-    let keys = Vec::from_iter(keys_in(slots[0]..slots[slots.len() - 1]).take(1000));
-    let mut client = primary.connect();
-    let mut rng = Rng::new(u64::from(slots[0]));
-    while traffic.goes_on() {
-        let key = &keys[rng.below(keys.len() as u64) as usize];
-        client.must(&if rng.below(10) == 0 {
-            format!("SET {key} a-value-of-some-length")
-        } else {
-            format!("GET {key}")
-        });
-        // Clients think between two commands, and the other processes need the processor.
-        std::thread::park_timeout(Duration::from_millis(5));
-    }
+/// Reads and writes all over the deployment at this address, with pauses: the other processes need the processor.
+pub(super) fn load(address: SocketAddr) -> Writers {
+    let plan = Plan::new(Directory::new(Discovery::Nodes, vec![address]), "user").spread(3000);
+    Writers::start([Plan { pace: Pace::Pause(Duration::from_millis(4)), reads_back: true, ..plan }])
 }
 
 /// Waits until the dashboard at this port has so many points in its chart of the latency.
-pub(crate) fn await_points(port: u16, wanted: usize) {
+pub(super) fn await_points(port: u16, wanted: usize) {
     let points = || {
         let figures = http::json(port, "/api/figures?range=5m")?;
         Some(figures["p99"].as_array()?.iter().filter(|latency| latency.is_number()).count())
@@ -303,24 +286,22 @@ fn a_cluster_at_work_is_readable_on_a_desktop_and_a_phone() {
     let Some(browser) = Browser::start(1440, 1000) else { return };
     let Some(nodes) = cluster::form(Make::Ours, EVEN) else { return };
     let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
-    let client = |number: usize, traffic: &Traffic| work(&nodes[number], traffic);
-    Traffic::during(3, client, |_| {
-        browser.open(&dashboard.url());
-        await_points(dashboard.port(), 5);
-        browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
-        browser.await_text("#latency-now", "p99");
-        let check = |device: &str| {
-            browser.await_that(READABLE);
-            for theme in ["dark", "light"] {
-                browser.run(&format!("document.documentElement.dataset.theme = '{theme}'"));
-                browser.save_picture(&format!("{device}-{theme}.png"));
-                browser.require_no_barriers();
-            }
-        };
-        check("desktop");
-        browser.emulate_phone();
-        browser.await_that("return document.documentElement.scrollWidth <= innerWidth");
-        check("phone");
-    });
+    let mut clients = load(nodes[0].address());
+    browser.open(&dashboard.url());
+    await_points(dashboard.port(), 5);
+    browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
+    browser.await_text("#latency-now", "p99");
+    let check = |device: &str| {
+        browser.await_that(READABLE);
+        for theme in ["dark", "light"] {
+            browser.run(&format!("document.documentElement.dataset.theme = '{theme}'"));
+            browser.examine(&format!("{device}-{theme}.png"));
+        }
+    };
+    check("desktop");
+    browser.emulate_phone();
+    browser.await_that("return document.documentElement.scrollWidth <= innerWidth");
+    check("phone");
+    clients.require_at(&nodes[0]);
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
