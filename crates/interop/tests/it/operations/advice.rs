@@ -3,7 +3,6 @@
 mod cluster;
 mod downloads;
 mod outages;
-mod second_founding;
 mod servers;
 
 use std::net::SocketAddr;
@@ -66,7 +65,7 @@ test_each! { Trouble:
     LostSyncSet => outages::a_primary_without_its_sync_set_is_replaced,
     CannotLead => outages::an_incomplete_primary_is_replaced,
     Circle => outages::a_circle_of_replicas_gets_a_primary,
-    SecondFounding => second_founding::two_foundings_are_reported_and_keep_both_datasets,
+    SecondFounding => outages::two_foundings_are_reported_and_keep_both_datasets,
     Separate => outages::separate_servers_are_joined,
 }
 
@@ -100,6 +99,21 @@ fn await_advice<'s>(servers: impl IntoIterator<Item = &'s Server>, advice: &Advi
 #[track_caller]
 fn await_healthy<'s>(servers: impl IntoIterator<Item = &'s Server>) {
     await_status(servers, "healthy", Ran::is_ok);
+}
+
+/// Waits until `status` gives the advice about one of the servers, and follows it.
+#[track_caller]
+fn obey(advice: &Advice, servers: &mut [Server], subject: usize) {
+    await_advice(&*servers, advice);
+    follow(advice, &mut servers[subject]);
+}
+
+/// Like [`obey`], for an advice that leaves the servers healthy.
+#[track_caller]
+fn cure(advice: Advice, servers: &mut [Server], subject: usize) -> Advice {
+    obey(&advice, servers, subject);
+    await_healthy(&*servers);
+    advice
 }
 
 /// Performs the steps. `subject` is the server that the advice is about.

@@ -13,10 +13,8 @@ const OPEN: &str = "application/openmetrics-text; version=1.0.0";
 /// The page of metrics for a client that accepts these formats. Its type must begin with `format`.
 fn fetch(server: &Server, accept: &str, format: &str) -> String {
     let answer = http::send(server.metrics_port(), "GET /metrics", &format!("Accept: {accept}"), "").unwrap();
-    assert!(
-        answer.status() == 200 && answer.headers()["content-type"].to_str().unwrap().starts_with(format),
-        "{answer:?}"
-    );
+    assert_eq!(answer.status(), 200, "{answer:?}");
+    assert!(answer.headers()["content-type"].to_str().unwrap().starts_with(format), "{answer:?}");
     http::read(answer).unwrap().1
 }
 
@@ -80,9 +78,8 @@ fn prometheus_reads_all_released_names_in_both_formats() {
         let names = Ran::of(parser.args([process.metrics(), fetch(process, OPEN, OPEN)])).must();
         read.insert(place, names.lines().map(str::to_owned).collect());
     }
-    let missing = Vec::from_iter(
-        include_str!("../compatibility/released/metrics.txt").lines().filter(|line| !is_shown(line, &read)),
-    );
+    let released = include_str!("../compatibility/released/metrics.txt");
+    let missing = Vec::from_iter(released.lines().filter(|line| !is_shown(line, &read)));
     assert!(missing.is_empty(), "the endpoints lack {missing:?}");
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_interop::cluster::addresses;
+use quorate_interop::cluster::{addresses, join, shares};
 use quorate_interop::dashboard::Dashboard;
 use quorate_interop::harness::runs::in_parallel;
 use quorate_interop::metrics::{self, server};
@@ -13,7 +13,7 @@ use quorate_interop::{Hosts, Ran, Server, TIMEOUT, Talk, alerts, await_data, fre
 /// A state, and what everything must say about it.
 struct State {
     name: &'static str,
-    make: fn() -> Vec<Server>,
+    make: Scene,
     /// The verdict of `quorate status` and of the dashboard.
     verdict: &'static str,
     /// The status of `/ready` for each node; 0 for no answer.
@@ -22,137 +22,74 @@ struct State {
     alerts: &'static [&'static str],
 }
 
-const fn state(
-    name: &'static str,
-    make: fn() -> Vec<Server>,
-    verdict: &'static str,
-    ready: &'static [u16],
-    alerts: &'static [&'static str],
-) -> State {
-    State { name, make, verdict, ready, alerts }
+type Scene = fn() -> Vec<Server>;
+
+/// No alert fires.
+const fn healthy(name: &'static str, make: Scene, ready: &'static [u16]) -> State {
+    State { name, make, verdict: "healthy", ready, alerts: &[] }
 }
 
+const fn degraded(name: &'static str, make: Scene, ready: &'static [u16], alerts: &'static [&'static str]) -> State {
+    State { name, make, verdict: "degraded", ready, alerts }
+}
+
+const fn down(name: &'static str, make: Scene, ready: &'static [u16], alerts: &'static [&'static str]) -> State {
+    State { name, make, verdict: "down", ready, alerts }
+}
+
+// The alerts that fire in many states.
+const GONE: &str = "RedisTargetGone";
+const BROKEN: &str = "RedisReplicaBroken";
+const NO_WRITES: &str = "RedisTakesNoWrites";
+const DEGRADED: &str = "QuorateDegraded";
+const MEMORY: &str = "RedisMemoryNearlyFull";
+const CLUSTER_DOWN: &str = "RedisClusterDown";
+const NO_QUORUM: &str = "SentinelWithoutQuorum";
+/// Most Sentinels are gone.
+const MINORITY: &[&str] = &[GONE, NO_QUORUM, DEGRADED];
+
 static STATES: [State; 36] = [
-    state("a single server", || vec![server("")], "healthy", &[200], &[]),
-    state("a server with a password", locked, "healthy", &[200], &[]),
-    state("a primary and its replica", || pair("", ""), "healthy", &[200, 200], &[]),
-    state("the replica has ended", || killed(pair("", ""), &[1]), "degraded", &[200, 0], &["RedisTargetGone"]),
-    state("the replica hangs", || stopped(pair("", ""), &[1]), "degraded", &[200, 0], &["RedisTargetGone"]),
-    state("the replica is cut off", cut_off, "degraded", &[200, 503], &["RedisReplicaBroken"]),
-    state("the replica has a wrong password", refused, "degraded", &[200, 503], &["RedisReplicaBroken"]),
-    state(
-        "the replica copies the dataset",
-        copying,
-        "degraded",
-        &[200, 503],
-        &["RedisReplicaBroken", "QuorateDegraded"],
-    ),
-    state(
-        "the primary has lost its data",
-        emptied,
-        "down",
-        &[200, 503],
-        &["RedisReplicaBroken", "RedisReplicaKeepsData"],
-    ),
-    state(
-        "the primary has ended",
-        || killed(pair("", ""), &[0]),
-        "down",
-        &[0, 503],
-        &["RedisTargetGone", "RedisReplicaBroken"],
-    ),
-    state("both servers are primaries", split, "down", &[200, 200], &["QuorateTwoPrimaries"]),
-    state("the primary hangs", || stopped(pair("", ""), &[0]), "down", &[0, 200], &["RedisTargetGone"]),
-    state("the primary loads its dataset", loading, "down", &[503], &["RedisTakesNoWrites"]),
-    state("writes are paused", || paused("WRITE"), "down", &[503, 200], &["RedisTakesNoWrites"]),
-    state("all clients are paused", || paused("ALL"), "down", &[503, 200], &["RedisTakesNoWrites"]),
-    state("the disk is full", || full_disk("yes"), "down", &[503], &["RedisTakesNoWrites", "RedisSnapshotFailed"]),
-    state("a snapshot failed, and writes go on", || full_disk("no"), "degraded", &[200], &["RedisSnapshotFailed"]),
-    state(
-        "durable writes need a replica",
-        || vec![server("sync-replication yes")],
-        "down",
-        &[200],
-        &["RedisTakesNoWrites"],
-    ),
-    state(
-        "durable writes have lost their only replica",
-        || killed(durable(), &[1]),
-        "down",
-        &[503, 0],
-        &["RedisTargetGone", "RedisTakesNoWrites"],
-    ),
-    state("a primary is alone in its sync set", forced, "degraded", &[200], &["RedisAloneInSyncSet"]),
-    state("the memory is nearly full", full_memory, "degraded", &[200], &["RedisMemoryNearlyFull"]),
-    state(
-        "the memory is full",
-        || after(vec![server("")], "CONFIG SET maxmemory 1"),
-        "down",
-        &[200],
-        &["RedisTakesNoWrites", "RedisMemoryNearlyFull"],
-    ),
-    state(
-        "a cache has nothing to evict",
-        || after(vec![server("maxmemory-policy allkeys-lru")], "CONFIG SET maxmemory 1"),
-        "down",
-        &[200],
-        &["RedisTakesNoWrites"],
-    ),
-    state(
-        "too few replicas are good",
-        || pair("min-replicas-to-write 2", ""),
-        "down",
-        &[200; 2],
-        &["RedisTakesNoWrites"],
-    ),
-    state("the primary runs a long script", busy, "down", &[503, 200], &["RedisDown", "RedisTakesNoWrites"]),
-    state(
-        "maxmemory leaves no room",
-        || vec![server("maxmemory 1gb\nmemory-limit 1gb")],
-        "degraded",
-        &[200],
-        &["QuorateDegraded"],
-    ),
-    state("a cluster with a node that is idle", idle_node, "healthy", &[200; 3], &[]),
-    state(
-        "the primary of a cluster has ended",
-        || killed(cluster(2), &[0]),
-        "down",
-        &[0, 503],
-        &["RedisTargetGone", "RedisReplicaBroken", "RedisClusterDown"],
-    ),
-    state("a cluster", || cluster(2), "healthy", &[200, 200], &[]),
-    state("a shard without a replica", || cluster(1), "degraded", &[200], &["RedisNoReplica"]),
-    state(
-        "slots without an owner",
-        || after(cluster(1), "CLUSTER DELSLOTS 7"),
-        "down",
-        &[503],
-        &["RedisTakesNoWrites", "RedisNoReplica", "RedisClusterDown"],
-    ),
-    state("three Sentinels", watched, "healthy", &[200; 5], &[]),
-    state(
-        "two of three Sentinels have ended",
-        || killed(watched(), &[3, 4]),
-        "degraded",
-        &[200, 200, 200, 0, 0],
-        &["RedisTargetGone", "SentinelWithoutQuorum", "QuorateDegraded"],
-    ),
-    state(
-        "two of three Sentinels hang",
-        || stopped(watched(), &[3, 4]),
-        "degraded",
-        &[200, 200, 200, 0, 0],
-        &["RedisTargetGone", "SentinelWithoutQuorum", "QuorateDegraded"],
-    ),
-    state(
+    healthy("a single server", || vec![server("")], &[200]),
+    healthy("a server with a password", locked, &[200]),
+    healthy("a primary and its replica", || pair("", ""), &[200, 200]),
+    degraded("the replica has ended", || killed(pair("", ""), &[1]), &[200, 0], &[GONE]),
+    degraded("the replica hangs", || stopped(pair("", ""), &[1]), &[200, 0], &[GONE]),
+    degraded("the replica is cut off", cut_off, &[200, 503], &[BROKEN]),
+    degraded("the replica has a wrong password", refused, &[200, 503], &[BROKEN]),
+    degraded("the replica copies the dataset", copying, &[200, 503], &[BROKEN, DEGRADED]),
+    down("the primary has lost its data", emptied, &[200, 503], &[BROKEN, "RedisReplicaKeepsData"]),
+    down("the primary has ended", || killed(pair("", ""), &[0]), &[0, 503], &[GONE, BROKEN]),
+    down("both servers are primaries", split, &[200, 200], &["QuorateTwoPrimaries"]),
+    down("the primary hangs", || stopped(pair("", ""), &[0]), &[0, 200], &[GONE]),
+    down("the primary loads its dataset", loading, &[503], &[NO_WRITES]),
+    down("writes are paused", || paused("WRITE"), &[503, 200], &[NO_WRITES]),
+    down("all clients are paused", || paused("ALL"), &[503, 200], &[NO_WRITES]),
+    down("the disk is full", || full_disk("yes"), &[503], &[NO_WRITES, "RedisSnapshotFailed"]),
+    degraded("a snapshot failed, and writes go on", || full_disk("no"), &[200], &["RedisSnapshotFailed"]),
+    down("durable writes need a replica", || vec![server("sync-replication yes")], &[200], &[NO_WRITES]),
+    down("durable writes have lost their only replica", || killed(durable(), &[1]), &[503, 0], &[GONE, NO_WRITES]),
+    degraded("a primary is alone in its sync set", forced, &[200], &["RedisAloneInSyncSet"]),
+    degraded("the memory is nearly full", full_memory, &[200], &[MEMORY]),
+    down("the memory is full", || exhausted("noeviction"), &[200], &[NO_WRITES, MEMORY]),
+    down("a cache has nothing to evict", || exhausted("allkeys-lru"), &[200], &[NO_WRITES]),
+    down("too few replicas are good", || pair("min-replicas-to-write 2", ""), &[200; 2], &[NO_WRITES]),
+    down("the primary runs a long script", busy, &[503, 200], &["RedisDown", NO_WRITES]),
+    degraded("maxmemory leaves no room", || vec![server("maxmemory 1gb\nmemory-limit 1gb")], &[200], &[DEGRADED]),
+    healthy("a cluster with a node that is idle", idle_node, &[200; 3]),
+    down("the primary of a cluster has ended", || killed(cluster(2), &[0]), &[0, 503], &[GONE, BROKEN, CLUSTER_DOWN]),
+    healthy("a cluster", || cluster(2), &[200, 200]),
+    degraded("a shard without a replica", || cluster(1), &[200], &["RedisNoReplica"]),
+    down("slots without an owner", orphaned_slot, &[503], &[NO_WRITES, "RedisNoReplica", CLUSTER_DOWN]),
+    healthy("three Sentinels", watched, &[200; 5]),
+    degraded("two of three Sentinels have ended", || killed(watched(), &[3, 4]), &[200, 200, 200, 0, 0], MINORITY),
+    degraded("two of three Sentinels hang", || stopped(watched(), &[3, 4]), &[200, 200, 200, 0, 0], MINORITY),
+    down(
         "two of three Sentinels and the replica hang",
         || stopped(watched(), &[1, 3, 4]),
-        "down",
         &[503, 0, 200, 0, 0],
-        &["RedisTargetGone", "RedisTakesNoWrites", "SentinelWithoutQuorum", "QuorateDegraded"],
+        &[GONE, NO_WRITES, NO_QUORUM, DEGRADED],
     ),
-    state("a Sentinel without a replica", alone, "degraded", &[200, 200], &["SentinelKnowsNoReplica"]),
+    degraded("a Sentinel without a replica", alone, &[200, 200], &["SentinelKnowsNoReplica"]),
 ];
 
 /// The password of the servers that have one. The other servers ignore it.
@@ -187,6 +124,10 @@ fn after(nodes: Vec<Server>, requests: &str) -> Vec<Server> {
     nodes
 }
 
+fn exhausted(policy: &str) -> Vec<Server> {
+    after(vec![server(&format!("maxmemory-policy {policy}"))], "CONFIG SET maxmemory 1")
+}
+
 fn locked() -> Vec<Server> {
     after(vec![server("")], &format!("CONFIG SET requirepass {PASSWORD}"))
 }
@@ -219,8 +160,7 @@ fn copying() -> Vec<Server> {
 
 /// The primary returns without its dataset. The replica keeps its own, and refuses to follow.
 fn emptied() -> Vec<Server> {
-    let mut nodes = pair("", "");
-    nodes[0].order("SET key value");
+    let mut nodes = after(pair("", ""), "SET key value");
     await_data("the replica has the key", || nodes[1].ask("EXISTS key") == "1");
     nodes[0].restart();
     nodes[1].await_log("Full resync refused");
@@ -269,17 +209,14 @@ fn forced() -> Vec<Server> {
 
 fn busy() -> Vec<Server> {
     let nodes = pair("busy-reply-threshold 1", "");
-    let mut caller = nodes[0].connect();
-    caller.push(&["EVAL", "while true do redis.call('TIME') end", "0"]);
-    caller.flush().unwrap();
+    nodes[0].saying("EVAL \"while true do redis.call('TIME') end\" 0");
     nodes
 }
 
 fn full_memory() -> Vec<Server> {
     let server = server("");
     server.order("DEBUG POPULATE 50000 key 1000");
-    let used: u64 = server.figure("used_memory");
-    server.order(&format!("CONFIG SET maxmemory {}", used / 95 * 100));
+    server.order(&format!("CONFIG SET maxmemory {}", server.figure("used_memory") / 95 * 100));
     vec![server]
 }
 
@@ -295,15 +232,13 @@ fn idle_node() -> Vec<Server> {
     nodes
 }
 
+fn orphaned_slot() -> Vec<Server> {
+    after(cluster(1), "CLUSTER DELSLOTS 7")
+}
+
 /// A shard with this number of nodes.
 fn cluster(count: usize) -> Vec<Server> {
-    let nodes = Vec::from_iter((0..count).map(|_| node()));
-    nodes[0].order("CLUSTER ADDSLOTSRANGE 0 16383");
-    for replica in &nodes[1..] {
-        replica.meet(&nodes[0]);
-        replica.replicate(&nodes[0]);
-    }
-    nodes
+    join((0..count).map(|_| node()).collect(), &shares(1)).servers
 }
 
 /// Adds Sentinels to a primary and its replicas, and waits until all know each other.

@@ -81,10 +81,8 @@ fn tell_the_truth_about_a_cluster(make: Make) {
             (code, count(facts, "up")) == (0, 6) && facts["groups"][0]["shards"].as_array().unwrap().len() == 3
         });
     }
-    let dead = nodes.remove(1);
-    let address = dead.address().to_string();
-    let id = dead.id();
-    drop(dead);
+    let id = nodes.id(1);
+    let address = nodes.remove(1).address().to_string();
     await_facts(&nodes[0], "the status names the dead primary", |code, seen| {
         (code == 2 || code == 1) && has_problem(seen, &address, "does not answer: connection refused")
     });

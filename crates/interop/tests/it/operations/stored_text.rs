@@ -39,17 +39,16 @@ fn the_tools_escape_it() {
     require_harmless("cluster call", &output_of(format!("cluster call {} ECHO \u{1b}[2J", node.address())));
     server.ask_words(&["SET", "resource", HOSTILE]);
     require_harmless("lock status", &output_of(format!("lock status --nodes {} resource", server.address())));
-    let file = |name: &str, bytes: &[u8]| {
-        let path = server.directory().join(name);
-        std::fs::write(&path, bytes).unwrap();
-        path.display().to_string()
-    };
+
     let snapshot =
         [b"REDIS0009\xfa\x01k", &[HOSTILE.len() as u8][..], HOSTILE.as_bytes(), b"\xff\0\0\0\0\0\0\0\0"].concat();
-    require_harmless("check-rdb", &output_of(format!("check-rdb {}", file("odd.rdb", &snapshot))));
-    require_harmless(
-        "check-aof",
-        &output_of(format!("check-aof {}", file("odd.manifest", b"file \x1b[2J seq 1 type i\n"))),
-    );
-    require_harmless("a configuration", &output_of(format!("server {}", file("odd.conf", b"unknown \x1b[2J\n"))));
+    for (command, name, bytes) in [
+        ("check-rdb", "odd.rdb", &snapshot[..]),
+        ("check-aof", "odd.manifest", b"file \x1b[2J seq 1 type i\n"),
+        ("server", "odd.conf", b"unknown \x1b[2J\n"),
+    ] {
+        let path = server.directory().join(name);
+        std::fs::write(&path, bytes).unwrap();
+        require_harmless(command, &output_of(format!("{command} {}", path.display())));
+    }
 }

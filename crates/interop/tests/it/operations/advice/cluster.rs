@@ -6,7 +6,7 @@ use quorate_advice::{Advice, THIS_SERVER};
 use quorate_interop::cluster::{join, keys_in, lone, shares};
 use quorate_interop::{Hosts, Make, Server, await_data, await_that, tool};
 
-use super::{await_advice, await_healthy, await_status, follow};
+use super::{await_advice, await_healthy, await_status, cure, follow, obey};
 
 pub(super) const ONE_SHARD: &str =
     "--cluster-shards 1 --cluster-replicas 2 --cluster-vote always --cluster-balance yes";
@@ -39,17 +39,18 @@ fn restart_with_seed(node: &mut Server, seed: SocketAddr) {
     node.restart_as(Make::Ours, &[own, OPTIONS].concat());
 }
 
-fn introduce(new: &Server, member: &Server) {
-    new.meet(member);
+/// Adds a node that has no slots and no primary.
+fn add_idle_node(nodes: &mut Vec<Server>) {
+    let new = lone(&OPTIONS);
+    new.meet(&nodes[0]);
     await_that("the new node knows the cluster", || new.is_cluster_ok());
+    nodes.push(new);
 }
 
 /// Gives a primary the replica that a healthy cluster needs.
 fn add_replica(nodes: &mut Vec<Server>, primary: usize) {
-    let new = lone(&OPTIONS);
-    introduce(&new, &nodes[primary]);
-    new.replicate(&nodes[primary]);
-    nodes.push(new);
+    add_idle_node(nodes);
+    nodes[nodes.len() - 1].replicate(&nodes[primary]);
 }
 
 /// A primary that has lost its keys, and its replica that has saved one.
@@ -84,11 +85,7 @@ pub(super) fn a_shard_without_any_node_is_recovered() -> Advice {
     let mut nodes = form(3, 5);
     let mut lost = nodes.remove(2);
     restart_blank(&mut lost);
-    let advice = Advice::RecoverShard { entry: first_address(&nodes) };
-    await_advice(&nodes, &advice);
-    follow(&advice, &mut nodes[0]);
-    await_healthy(&nodes);
-    advice
+    cure(Advice::RecoverShard { entry: first_address(&nodes) }, &mut nodes, 0)
 }
 
 pub(super) fn an_awaited_replica_is_deleted() -> Advice {
@@ -96,8 +93,7 @@ pub(super) fn an_awaited_replica_is_deleted() -> Advice {
     let advice = Advice::DeleteAwaitedReplica { entry: nodes[0].address().to_string(), id: nodes[1].id() };
     let seed = nodes.remove(1).address();
     restart_with_seed(&mut nodes[0], seed);
-    await_advice(&nodes, &advice);
-    follow(&advice, &mut nodes[0]);
+    obey(&advice, &mut nodes, 0);
     add_replica(&mut nodes, 0);
     await_healthy(&nodes);
     advice
@@ -106,11 +102,7 @@ pub(super) fn an_awaited_replica_is_deleted() -> Advice {
 pub(super) fn a_replaced_node_is_deleted() -> Advice {
     let mut nodes = form(1, 3);
     let mut lost = nodes.remove(2);
-    let advice = Advice::DeleteReplacedNode { entry: first_address(&nodes), id: restart_blank(&mut lost) };
-    await_advice(&nodes, &advice);
-    follow(&advice, &mut nodes[0]);
-    await_healthy(&nodes);
-    advice
+    cure(Advice::DeleteReplacedNode { entry: first_address(&nodes), id: restart_blank(&mut lost) }, &mut nodes, 0)
 }
 
 pub(super) fn a_replica_with_more_data_is_promoted() -> Advice {
@@ -119,8 +111,7 @@ pub(super) fn a_replica_with_more_data_is_promoted() -> Advice {
     let seed = nodes[1].address();
     restart_with_seed(&mut nodes[0], seed);
     let advice = Advice::PromoteReplica { replica: nodes[1].address().to_string() };
-    await_advice(&nodes, &advice);
-    follow(&advice, &mut nodes[0]);
+    obey(&advice, &mut nodes, 0);
     await_healthy(&nodes);
     assert_eq!(nodes[1].ask("GET kept"), "1");
     advice
@@ -128,12 +119,10 @@ pub(super) fn a_replica_with_more_data_is_promoted() -> Advice {
 
 pub(super) fn an_idle_node_takes_slots() -> Advice {
     let mut nodes = form(1, 2);
-    nodes.push(lone(&OPTIONS));
-    introduce(&nodes[2], &nodes[0]);
+    add_idle_node(&mut nodes);
     await_healthy(&nodes);
     let advice = Advice::TakeSlots { entry: nodes[2].address().to_string() };
-    await_advice(&nodes, &advice);
-    follow(&advice, &mut nodes[2]);
+    obey(&advice, &mut nodes, 2);
     assert_eq!(nodes[2].own_slots().len(), 8192);
     add_replica(&mut nodes, 2);
     await_healthy(&nodes);
@@ -142,13 +131,8 @@ pub(super) fn an_idle_node_takes_slots() -> Advice {
 
 pub(super) fn an_idle_node_becomes_a_replica() -> Advice {
     let mut nodes = form(2, 3);
-    nodes.push(lone(&OPTIONS));
-    introduce(&nodes[3], &nodes[0]);
-    let advice = Advice::FollowPrimary { id: nodes[1].id() };
-    await_advice(&nodes, &advice);
-    follow(&advice, &mut nodes[3]);
-    await_healthy(&nodes);
-    advice
+    add_idle_node(&mut nodes);
+    cure(Advice::FollowPrimary { id: nodes[1].id() }, &mut nodes, 3)
 }
 
 /// Replaces the snapshot of a stopped node by one with this key.
@@ -198,18 +182,14 @@ pub(super) fn a_forgotten_node_joins_again() -> Advice {
     let mut nodes = with_a_forgotten_replica();
     let advice =
         Advice::MeetMember { ip: "127.0.0.1".to_owned(), port: nodes[0].port(), bus_port: nodes[0].bus_port() };
-    await_advice(&nodes, &advice);
-    follow(&advice, &mut nodes[2]);
-    await_healthy(&nodes);
-    advice
+    cure(advice, &mut nodes, 2)
 }
 
 pub(super) fn an_unknown_node_is_added() -> Advice {
     let mut nodes = with_a_forgotten_replica();
     let entry = nodes[0].address().max(nodes[1].address()).to_string();
     let advice = Advice::AddUnknownNode { entry, node: nodes[2].address().to_string() };
-    await_advice(&nodes, &advice);
-    follow(&advice, &mut nodes[2]);
+    obey(&advice, &mut nodes, 2);
     await_status(&nodes[..1], "3 nodes are healthy", |report| report.is_ok() && report.out.contains("3 nodes"));
     advice
 }

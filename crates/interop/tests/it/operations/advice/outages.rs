@@ -3,7 +3,7 @@
 use quorate_advice::Advice;
 use quorate_interop::cluster::{ask_any, join, shares, start};
 use quorate_interop::sentinels::NAME;
-use quorate_interop::{Make, Server, await_data, await_that, try_ask};
+use quorate_interop::{Hosts, Make, Server, await_data, await_that, tool, try_ask};
 use quorate_topology::Address;
 use quorate_topology::recovery::Trouble;
 
@@ -112,4 +112,42 @@ pub(super) fn a_circle_of_replicas_gets_a_primary() -> Trouble {
 pub(super) fn separate_servers_are_joined() -> Trouble {
     let [primary, replica] = pair();
     follow_plan(&mut [Server::start(&[]), primary, replica], Trouble::Separate)
+}
+
+/// One `cluster-join` founds a second cluster, because most nodes have lost their directories while the last one is down.
+pub(super) fn two_foundings_are_reported_and_keep_both_datasets() -> Trouble {
+    let mut cluster =
+        Hosts::joined(3, "--cluster-shards 1 --cluster-replicas 2 --cluster-vote always --appendonly yes");
+    cluster.write(0..10);
+    let (primaries, emptied) = cluster.owners_and_others();
+    let old = primaries[0];
+    assert!(cluster[old].ask("REJOIN NEWCLUSTER").starts_with("ERR No node of a second cluster"));
+    cluster[old].order("CLUSTER SAVECONFIG");
+    cluster.kill_together(&[0, 1, 2]);
+    for host in &emptied {
+        cluster.lose_directory(*host);
+        cluster.start(*host);
+    }
+    cluster.await_agreement();
+    cluster.write(10..15);
+    cluster.start(old);
+    await_that("the new cluster reports it", || {
+        cluster[emptied[0]].tool("status @").said().contains("a second cluster")
+    });
+
+    let node = &cluster[old];
+    let step = format!("at {}: REJOIN NEWCLUSTER", node.address());
+    await_that("status names the step", || {
+        cluster[emptied[0]].tool(&format!("status @ {}", node.address())).out.contains(&step)
+    });
+    assert!(download(node.address()).contains(" 10 keys"));
+    node.order("REJOIN NEWCLUSTER");
+    cluster.await_agreement();
+    await_data("the old node has the new keys", || node.info("db0").starts_with("keys=5,"));
+    let file = std::fs::read_dir(node.directory().join("set-aside")).unwrap().next().unwrap().unwrap().path();
+    let shown = tool(&format!("set-aside show {}", file.display())).must();
+    assert!((0..10).all(|number| shown.contains(&format!("key:{number}"))), "{shown}");
+    tool(&format!("set-aside remove {}", file.display())).must();
+    await_that("the cluster is healthy", || cluster[old].tool("status @").is_ok());
+    Trouble::SecondFounding
 }

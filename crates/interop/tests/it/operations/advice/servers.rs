@@ -3,10 +3,11 @@
 use std::io::Write as _;
 
 use quorate_advice::Advice;
+use quorate_interop::cluster::addresses;
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{Make, Server, Talk as _};
 
-use super::{await_advice, await_healthy, follow, status};
+use super::{await_advice, await_healthy, cure, follow, status};
 use crate::durable::{ALWAYS, set, shard};
 
 pub(super) fn a_primary_goes_on_with_one_copy() -> Advice {
@@ -28,13 +29,9 @@ pub(super) fn a_primary_goes_on_with_one_copy() -> Advice {
 }
 
 pub(super) fn a_silent_voter_is_retired() -> Advice {
-    let [mut primary, _replica, lost] = shard("");
-    let advice = Advice::RetireVoter { voter: lost.address().to_string() };
-    drop(lost);
-    await_advice([&primary], &advice);
-    follow(&advice, &mut primary);
-    await_healthy([&primary]);
-    advice
+    let [primary, _replica, mut lost] = shard("");
+    lost.kill();
+    cure(Advice::RetireVoter { voter: lost.address().to_string() }, &mut [primary], 0)
 }
 
 pub(super) fn sentinels_with_one_epoch_agree() -> Advice {
@@ -43,11 +40,7 @@ pub(super) fn sentinels_with_one_epoch_agree() -> Advice {
         let lines = format!("sentinel monitor {NAME} 127.0.0.1 {} 2\nsentinel config-epoch {NAME} 4", server.port());
         Server::sentinel(Make::Redis, &lines)
     });
-    let advice = Advice::ResetSentinelEpoch;
-    await_advice(&sentinels, &advice);
-    follow(&advice, &mut sentinels[1]);
-    await_healthy(&sentinels);
-    advice
+    cure(Advice::ResetSentinelEpoch, &mut sentinels, 1)
 }
 
 pub(super) fn a_long_script_or_function_ends() -> Advice {
@@ -57,11 +50,8 @@ pub(super) fn a_long_script_or_function_ends() -> Advice {
     let digest = server.ask_words(&["SCRIPT", "LOAD", "while true do end"]);
     let mut end = |request: &str, is_function| {
         let mut caller = server.begin(request);
-        let advice = Advice::KillScript { is_function };
-        await_advice([&server], &advice);
-        follow(&advice, &mut server);
+        let advice = cure(Advice::KillScript { is_function }, std::slice::from_mut(&mut server), 0);
         assert!(caller.hear().contains("killed"));
-        await_healthy([&server]);
         advice
     };
     end(&format!("EVALSHA {digest} 0"), false);
@@ -118,32 +108,26 @@ pub(super) fn the_snapshot_of_a_killed_process_is_loaded() -> Advice {
     advice
 }
 
-fn end_problem_of_journal(mut server: Server, advice: Advice) -> Advice {
-    await_advice([&server], &advice);
-    follow(&advice, &mut server);
-    await_healthy([&server]);
-    server.order("SET open 1");
+/// `requests` cause a problem of the journal, and get these replies. `advice` gets the primaries.
+fn end_problem_of_journal(requests: &str, replies: &str, advice: fn(Vec<String>) -> Advice) -> Advice {
+    let mut servers = [Server::start(&[])];
+    servers[0].connect().converse(&[(requests, replies)]);
+    let advice = cure(advice(addresses(&servers)), &mut servers, 0);
+    servers[0].order("SET open 1");
     advice
 }
 
 pub(super) fn a_silent_backup_is_forgotten() -> Advice {
-    let server = Server::start(&[]);
-    assert_eq!(server.ask("JOURNAL REGISTER /my%20backup backup 0"), "0");
-    let advice =
-        Advice::ForgetBackup { primaries: vec![server.address().to_string()], name: "/my%20backup".to_owned() };
-    end_problem_of_journal(server, advice)
+    let advice = |primaries| Advice::ForgetBackup { primaries, name: "/my%20backup".to_owned() };
+    end_problem_of_journal("JOURNAL REGISTER /my%20backup backup 0", "0", advice)
 }
 
 pub(super) fn a_silent_link_is_forgotten() -> Advice {
-    let server = Server::start(&[]);
-    assert_eq!(server.ask("JOURNAL REGISTER link-1 link 1"), "0");
-    let advice = Advice::ForgetLink { primaries: vec![server.address().to_string()], name: "link-1".to_owned() };
-    end_problem_of_journal(server, advice)
+    let advice = |primaries| Advice::ForgetLink { primaries, name: "link-1".to_owned() };
+    end_problem_of_journal("JOURNAL REGISTER link-1 link 1", "0", advice)
 }
 
 pub(super) fn a_read_only_deployment_opens() -> Advice {
-    let server = Server::start(&[]);
-    server.ask("JOURNAL REGISTER link-1 link 1; JOURNAL FENCE link-1 2; JOURNAL FORGET link-1");
-    let advice = Advice::OpenDeployment { primaries: vec![server.address().to_string()] };
-    end_problem_of_journal(server, advice)
+    let requests = "JOURNAL REGISTER link-1 link 1; JOURNAL FENCE link-1 2; JOURNAL FORGET link-1";
+    end_problem_of_journal(requests, "0; *", |primaries| Advice::OpenDeployment { primaries })
 }

@@ -14,10 +14,6 @@ fn stuck_pair(lines: &str) -> [Server; 2] {
     [primary, replica]
 }
 
-fn await_hold(primary: &Server) {
-    await_that("the primary holds writes", || primary.info("master_failover_state") == "waiting-for-sync");
-}
-
 fn assert_writes(primary: &Server) {
     primary.order("SET key 2");
     assert!(primary.is_primary());
@@ -30,7 +26,7 @@ fn await_idle(sentinel: &Server) {
 /// Interrupts the tool while the primary holds writes for it.
 fn interrupt_tool(primary: &Server, signal: &str, within: u32) {
     let mut tool = Process::start(tool(primary.address(), within).stdout(Stdio::null()).stderr(Stdio::null()));
-    await_hold(primary);
+    primary.await_info("master_failover_state", "waiting-for-sync");
     tool.signal(signal);
     assert_ne!(tool.await_end(), Some(0));
 }
@@ -55,7 +51,7 @@ fn writes_go_on_under_our_sentinel_whoever_gives_up() {
     await_idle(&sentinel);
 
     sentinel.order("SENTINEL FAILOVER mymaster COORDINATED");
-    await_hold(&primary);
+    primary.await_info("master_failover_state", "waiting-for-sync");
     replica.kill();
     assert_writes(&primary);
     await_idle(&sentinel);
@@ -94,7 +90,7 @@ fn a_sentinel_replaces_a_primary_that_dies_in_its_handover() {
     let [mut primary, replica] = stuck_pair("");
     let sentinel = sentinel_of(&primary, Make::Ours, "");
     sentinel.order("SENTINEL FAILOVER mymaster COORDINATED");
-    await_hold(&primary);
+    primary.await_info("master_failover_state", "waiting-for-sync");
     primary.kill();
     // The promotion closes the connections of clients, and may come within milliseconds.
     await_that("the pause ends", || replica.try_ask("CLIENT UNPAUSE") == "OK");
@@ -105,7 +101,7 @@ fn a_sentinel_replaces_a_primary_that_dies_in_its_handover() {
 fn shutdown_abort_calls_the_handover_off() {
     let [primary, _replica] = stuck_pair("shutdown-handover-timeout 600");
     let _operator = primary.begin("SHUTDOWN FAILOVER");
-    await_hold(&primary);
+    primary.await_info("master_failover_state", "waiting-for-sync");
     primary.order("SHUTDOWN ABORT");
     assert_writes(&primary);
 }

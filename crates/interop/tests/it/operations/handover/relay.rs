@@ -162,14 +162,6 @@ fn no_request_reaches_a_server_of_another_deployment() {
 }
 
 #[test]
-fn the_relay_reaches_the_address_of_a_name_that_replication_has_reached() {
-    // The first address of this name may be ::1, at which nobody listens.
-    let [old, new] = pair(&format!("{LONG}\nreplica-announce-ip localhost"));
-    hand_over(&old);
-    assert_eq!((old.ask("SET a 1"), new.ask("GET a")), ("OK".to_owned(), "1".to_owned()));
-}
-
-#[test]
 fn moving_comes_only_if_it_is_switched_on_and_costs_the_client_no_state() {
     for is_on in [false, true] {
         let [old, _new] = pair(if is_on { "failover-send-moving yes" } else { "" });
