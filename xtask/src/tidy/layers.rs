@@ -168,7 +168,6 @@ pub(super) const LAYERS: &[Layer] = &[
             "quorate-redlock",
             "quorate-cluster",
             "quorate-config",
-            "quorate-formats",
             "quorate-resp",
             "quorate-scripting",
             "quorate-stdx",

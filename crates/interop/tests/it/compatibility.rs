@@ -3,7 +3,7 @@
 pub(crate) mod applications;
 mod commands;
 mod differential;
-mod formats;
+pub(crate) mod formats;
 mod libraries;
 pub(crate) mod released;
 mod script_engine;

@@ -10,12 +10,10 @@ mod hostile_primary;
 mod lineage;
 mod unapplied;
 
-use std::process::Command;
-
 use quorate_client::{Client, Reply};
 use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::writers::{Plan, Writers};
-use quorate_interop::{Make, Ran, Server, Talk, Traffic, await_data, dataset, pause, setting, shown};
+use quorate_interop::{Make, Server, Talk, Traffic, await_data, dataset, pause, setting, shown};
 use quorate_stdx::Rng;
 
 fn keys() -> u64 {
@@ -143,49 +141,13 @@ fn cut_links(primary: &Server, replicas: u64, seed: u64) {
 const OPTIONS: &[&str] = &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0", "--hz", "100"];
 
 #[test]
-fn a_dataset_of_a_real_redis_goes_through_ours_and_back() {
-    let Some(redis) = Server::of(Make::Redis, OPTIONS) else { return };
-    dataset::fill(&mut redis.connect(), keys(), 1).expect("Redis accepts the dataset");
-    dataset::fill_large(&mut redis.connect()).expect("Redis accepts the dataset");
-    redis.order("SAVE");
-
-    let ours = Server::start_with(OPTIONS, &redis.directory().join("dump.rdb"));
-    assert_eq!(digest(&ours), digest(&redis), "our server loaded other data from Redis' file");
-    ours.order("SAVE");
-    let file = ours.directory().join("dump.rdb");
-    Ran::of(Command::new("redis-check-rdb").arg(&file)).must();
-    let Some(back) = Server::loading(Make::Redis, OPTIONS, &file) else { return };
-    assert_eq!(digest(&back), digest(&redis), "Redis loaded other data from our file");
-    assert_eq!([&ours, &back].map(|server| server.ask("FCALL twice 0 21")), ["42"; 2]);
-
-    let mut from = redis.connect();
-    let mut to = ours.connect();
-    for key in dataset::samples() {
-        let Reply::Bulk(theirs) = from.call(&["DUMP", &key]).unwrap() else { panic!("{key} is missing") };
-        let Reply::Bulk(own) = to.call(&["DUMP", &key]).unwrap() else { panic!("{key} is missing") };
-        for (client, payload) in [(&mut from, &own), (&mut to, &theirs)] {
-            let words: [&[u8]; 5] = [b"RESTORE", b"copy", b"0", payload, b"REPLACE"];
-            assert_eq!(client.call(&words).unwrap(), Reply::Simple(b"OK".to_vec()), "{key}");
-        }
-        let value = crate::newer::formats::digest;
-        assert_eq!(value(&mut from, "copy"), value(&mut from, &key), "{key}");
-        assert_eq!(value(&mut to, "copy"), value(&mut to, &key), "{key}");
-        assert_eq!(value(&mut to, &key), value(&mut from, &key), "{key}");
-    }
-}
-
-#[test]
 fn fields_of_hashes_go_everywhere_when_the_primary_says_so_and_are_hidden_before() {
     let primary = Server::start(&[OPTIONS, &["--appendonly", "yes"]].concat());
     let replica = Server::start(OPTIONS);
     follow(&replica, &primary);
-    let hash = |number: usize| {
-        [
-            format!("HSET hash:{number} stays 1 goes 2"),
-            format!("HPEXPIRE hash:{number} {} FIELDS 1 goes", 1 + number % 100),
-        ]
-    };
-    primary.connect().fill(1000, (0..500).flat_map(hash));
+    let mut client = primary.connect();
+    client.fill(500, (0..500).map(|number| format!("HSET hash:{number} stays 1 goes 2")));
+    client.fill(500, (0..500).map(|number| format!("HPEXPIRE hash:{number} {} FIELDS 1 goes", 1 + number % 100)));
     await_data("all fields are gone", || primary.figure("expired_subkeys") == 500);
     assert_same(&primary, &[&replica]);
     assert_eq!(replica.ask("HGETALL hash:7"), "[stays 1]");
@@ -286,11 +248,8 @@ fn a_replica_that_starts_with_another_dataset_sets_it_aside_and_follows() {
     let primary = primary.replace(&options);
     primary.order("SET new 1");
 
-    replica.restart_as(
-        Make::Ours,
-        &[OPTIONS, &["--save", "3600 1", "--replicaof", "127.0.0.1", &primary.port().to_string()]].concat(),
-    );
-    replica.await_link();
+    let port = primary.port().to_string();
+    replica.restart_as(Make::Ours, &[OPTIONS, &["--save", "3600 1", "--replicaof", "127.0.0.1", &port]].concat());
     assert_same(&primary, &[&replica]);
     assert!(replica.figure("set_aside_snapshots") > 0);
 }

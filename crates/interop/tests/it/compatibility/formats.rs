@@ -1,17 +1,14 @@
 //! Exchanges files and payloads with a live Redis. Its DEBUG DIGEST shows whether both sides hold the same data.
 
-mod dataset;
+mod corners;
 mod listpacks;
 
 use std::process::Command;
 
 use quorate_client::{Client, Reply};
-use quorate_formats::dump;
-use quorate_formats::rdb::{Item, Preamble, ReadOptions, Reader, Sanitize, WriteOptions, Writer};
-use quorate_interop::{Make, Ran, Server, Talk, items, shown};
-use quorate_stdx::UnixMs;
+use quorate_interop::{Make, Ran, Server, Talk, dataset, items, setting, shown};
 
-const DEBUG: &[&str] = &["--enable-debug-command", "yes"];
+const OPTIONS: &[&str] = &["--enable-debug-command", "yes", "--sanitize-dump-payload", "yes"];
 
 /// Like [`Talk::must`], for words with any bytes.
 #[track_caller]
@@ -21,71 +18,53 @@ fn must(client: &mut Client, words: &[&[u8]]) -> Reply {
     reply
 }
 
-/// Reads a file and writes its whole content to another.
-fn rewritten(rdb: &[u8], options: WriteOptions) -> Vec<u8> {
-    let preamble = Preamble {
-        redis_version: "7.2.4",
-        created: UnixMs(1_700_000_000_000),
-        used_memory: 1,
-        replication: None,
-        aof_base: false,
-    };
-    let mut writer = Writer::new(Vec::new(), options, &preamble);
-    let mut reader = Reader::new(rdb, ReadOptions { sanitize: Sanitize::Yes, ..ReadOptions::default() }).unwrap();
-    let mut database = None;
-    loop {
-        match reader.next().unwrap() {
-            Item::SelectDb(number) => database = Some(number),
-            Item::ResizeDb { keys, expires } => {
-                writer.select_db(database.expect("a database comes before its size"), keys, expires).unwrap();
-            }
-            Item::Entry(entry) => {
-                writer.entry(entry.key, entry.value.as_ref(), entry.expire_at, entry.access).unwrap();
-            }
-            Item::Function(code) => writer.function(&code).unwrap(),
-            Item::Aux { .. } | Item::ModuleAux(_) => {}
-            Item::EmptyKey { key } => panic!("{key:?} is empty"),
-            Item::End { .. } => break,
-        }
-    }
-    writer.finish().unwrap()
+/// Copies a key with DUMP and RESTORE, and returns the reply.
+pub(crate) fn copy(from: &mut Client, key: &str, to: &mut Client) -> String {
+    let Reply::Bulk(payload) = from.reply_to(&["DUMP", key]) else { panic!("{key} is missing") };
+    let words: [&[u8]; 5] = [b"RESTORE", key.as_bytes(), b"0", &payload, b"REPLACE"];
+    shown(&to.call(&words).unwrap())
+}
+
+pub(crate) fn digest(client: &mut Client, key: &str) -> String {
+    shown(&items(&client.reply_to(&["DEBUG", "DIGEST-VALUE", key]))[0])
+}
+
+/// Copies a key of a peer to our server and back. It must be the same in both.
+pub(crate) fn exchange_payloads(theirs: &mut Client, key: &str, own: &mut Client) {
+    // A payload does not include the expiry, but a digest does.
+    theirs.reply_to(&["PERSIST", key]);
+    let before = digest(theirs, key);
+    assert_eq!([copy(theirs, key, own), digest(own, key)], ["OK", &before], "{key}");
+    assert_eq!([copy(own, key, theirs), digest(theirs, key)], ["OK", &before], "{key}");
 }
 
 #[test]
-fn a_file_that_is_read_and_written_again_holds_the_same_for_redis() {
-    let Some(original) = Server::of(Make::Redis, DEBUG) else { return };
-    dataset::fill(&mut original.connect());
-    original.order("SAVE");
-    let file = original.directory().join("dump.rdb");
-    let theirs = std::fs::read(&file).unwrap();
-    let digest = original.connect().must("DEBUG DIGEST");
-    for compress in [true, false] {
-        std::fs::write(&file, rewritten(&theirs, WriteOptions { compress, ..WriteOptions::default() })).unwrap();
-        Ran::of(Command::new("redis-check-rdb").arg(&file)).require(0, "RDB looks OK!");
-        let loaded = Server::loading(Make::Redis, DEBUG, &file).unwrap();
-        assert_eq!(loaded.connect().must("DEBUG DIGEST"), digest, "compress: {compress}");
-        assert_eq!(items(&loaded.connect().must("FUNCTION LIST")).len(), 1);
-    }
-}
-
-#[test]
-fn payloads_go_both_ways() {
-    let Some(redis) = Server::of(Make::Redis, DEBUG) else { return };
-    let client = &mut redis.connect();
-    dataset::fill(client);
-    let Reply::Array(keys) = client.must("KEYS *") else { panic!("KEYS answers with an array") };
+fn a_dataset_of_redis_goes_through_ours_and_back_as_a_file_and_as_payloads() {
+    let Some(redis) = Server::of(Make::Redis, OPTIONS) else { return };
+    let mut theirs = redis.connect();
+    corners::fill(&mut theirs);
+    let mut keys = Vec::from_iter(items(&theirs.must("KEYS *")).iter().map(shown));
     assert!(keys.len() > 20);
-    for key in keys {
-        let Reply::Bulk(key) = key else { panic!("a key is a string") };
-        // A payload does not include the expiry, but a digest does.
-        must(client, &[b"PERSIST", &key]);
-        let name = String::from_utf8_lossy(&key).into_owned();
-        let Reply::Bulk(theirs) = must(client, &[b"DUMP", &key]) else { panic!("{name} can't be dumped") };
-        let value = dump::decode(&theirs, &ReadOptions::default()).unwrap_or_else(|error| panic!("{name}: {error}"));
-        let mut ours = Vec::new();
-        dump::encode(&mut ours, value.as_ref(), &WriteOptions::default());
-        assert_eq!(must(client, &[b"RESTORE", b"copy", b"0", &ours, b"REPLACE"]), Reply::Simple("OK".into()), "{name}");
-        let digests = [&key[..], b"copy"].map(|key| must(client, &[b"DEBUG", b"DIGEST-VALUE", key]));
-        assert_eq!(digests[0], digests[1], "{name}");
+    dataset::fill(&mut theirs, setting("QUORATE_KEYS", 20_000), 1).expect("Redis accepts the dataset");
+    dataset::fill_large(&mut theirs).expect("Redis accepts the dataset");
+    theirs.order("SAVE");
+    let whole = |server: &Server| server.ask("DEBUG DIGEST; FCALL twice 0 21");
+    let expected = format!("{}; 42", shown(&theirs.must("DEBUG DIGEST")));
+
+    let ours = Server::start_with(OPTIONS, &redis.directory().join("dump.rdb"));
+    assert_eq!(whole(&ours), expected, "our server loaded other data from Redis' file");
+    let file = ours.directory().join("dump.rdb");
+    for compresses in ["no", "yes"] {
+        ours.order(&format!("CONFIG SET rdbcompression {compresses}; SAVE"));
+        Ran::of(Command::new("redis-check-rdb").arg(&file)).require(0, "RDB looks OK!");
+        let back = Server::loading(Make::Redis, OPTIONS, &file).unwrap();
+        assert_eq!(whole(&back), expected, "Redis loaded other data from our file; rdbcompression {compresses}");
+        assert_eq!(items(&back.connect().must("FUNCTION LIST")).len(), 1);
+    }
+
+    ours.order("FLUSHALL");
+    keys.extend(dataset::samples());
+    for key in &keys {
+        exchange_payloads(&mut theirs, key, &mut ours.connect());
     }
 }

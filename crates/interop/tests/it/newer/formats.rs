@@ -5,6 +5,8 @@ use quorate_client::{Client, Reply};
 use quorate_interop::{Make, Server, Talk, await_data, dataset, fields, items, shown};
 use quorate_stdx::Rng;
 
+use crate::compatibility::formats::{copy, digest, exchange_payloads};
+
 const NEWER: [Make; 3] = [Make::Valkey, Make::Redis86, Make::Redis88];
 const OPTIONS: &[&str] = &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
 /// Number of keys of all types.
@@ -61,10 +63,6 @@ fn assert_same(ours: &[String], theirs: &[String], what: &str) {
     assert!(ours == theirs, "{what}: {} and {} lines, {different:?}", ours.len(), theirs.len());
 }
 
-pub(crate) fn digest(client: &mut Client, key: &str) -> String {
-    shown(&items(&client.reply_to(&["DEBUG", "DIGEST-VALUE", key]))[0])
-}
-
 #[test]
 fn todays_primaries_send_our_replica_everything() {
     for primary in Server::each(&NEWER, OPTIONS) {
@@ -90,8 +88,6 @@ fn todays_replicas_follow_our_primary_side_by_side() {
     }
     for replica in &replicas {
         replica.await_link();
-    }
-    for replica in &replicas {
         assert_same(&state(replica), &state(&primary), &replica.log());
     }
 }
@@ -121,37 +117,25 @@ fn files_of_todays_servers_are_loaded() {
     }
 }
 
-/// Copies a key with DUMP and RESTORE, and returns the reply.
-fn copy(from: &mut Client, key: &str, to: &mut Client) -> String {
-    let Reply::Bulk(payload) = from.reply_to(&["DUMP", key]) else { panic!("{key} is missing") };
-    let words: [&[u8]; 5] = [b"RESTORE", key.as_bytes(), b"0", &payload, b"REPLACE"];
-    shown(&to.call(&words).unwrap())
-}
-
 #[test]
 fn payloads_go_both_ways() {
     for version in NEWER {
+        println!("{version:?}");
         let Some(newer) = Server::of(version, OPTIONS) else { continue };
         let ours = Server::start(OPTIONS);
         fill(&newer, 6);
         let mut theirs = newer.connect();
         let mut own = ours.connect();
         for key in dataset::samples() {
-            assert_eq!(copy(&mut theirs, &key, &mut own), "OK", "{version:?}: {key}");
-            let before = digest(&mut theirs, &key);
-            assert_eq!(digest(&mut own, &key), before, "{version:?}: {key}");
-            assert_eq!(copy(&mut own, &key, &mut theirs), "OK", "{version:?}: {key}");
-            assert_eq!(digest(&mut theirs, &key), before, "{version:?}: {key}");
+            exchange_payloads(&mut theirs, &key, &mut own);
         }
         for key in names_of_hashes() {
             assert_eq!(copy(&mut theirs, &key, &mut own), "OK", "{version:?}: {key}");
             // These payloads have the format of Redis 7.4, which Valkey refuses.
             assert_eq!(copy(&mut own, &key, &mut theirs) == "OK", version != Make::Valkey, "{key}");
         }
-        let hashes = |server: &Server| state(server).into_iter().filter(|line| line.starts_with("expiring")).collect();
-        let in_ours: Vec<String> = hashes(&ours);
-        let in_theirs: Vec<String> = hashes(&newer);
-        assert!(in_ours == in_theirs, "{version:?}");
+        let hashes = |server| Vec::from_iter(state(server).into_iter().filter(|line| line.starts_with("expiring")));
+        assert_same(&hashes(&ours), &hashes(&newer), &format!("{version:?}"));
     }
 }
 
@@ -193,10 +177,13 @@ fn producers_released_entries_and_functions_of_redis_8_8_go_both_ways() {
 }
 
 #[test]
-fn a_file_of_an_unknown_version_is_loaded_with_a_warning() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, b"REDIS0015\xfe\x00\x00\x01a\x011\xff\0\0\0\0\0\0\0\0").unwrap();
-    let server = Server::start_with(&[], file.path());
-    assert_eq!(server.ask("GET a"), "1");
-    server.await_log("version 15");
+fn the_log_names_the_unknown_version_of_a_file_and_a_module_whose_data_are_dropped() {
+    let with_index = b"REDIS0012\xf7\x81\x7e\xdf\xe2\x9d\xd7\xb1\xd0\x19\x02\x01\x02\x01\x05\x03idx\x00";
+    for (head, warning) in [(&b"REDIS0015"[..], "version 15"), (with_index, "ft_index0")] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, [head, b"\xfe\x00\x00\x01a\x011\xff\0\0\0\0\0\0\0\0"].concat()).unwrap();
+        let server = Server::start_with(&[], file.path());
+        assert_eq!(server.ask("GET a"), "1");
+        server.await_log(warning);
+    }
 }

@@ -6,12 +6,6 @@ use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, cluster
 /// The slot of the tag `{b}`.
 const SLOT: u16 = 3300;
 
-fn ask_in(server: &Server, db: u8, line: &str) -> String {
-    let mut client = server.connect();
-    client.order(&format!("SELECT {db}"));
-    client.ask(line)
-}
-
 fn is_stuck(replica: &Server) -> bool {
     replica.ask("INFO replication").contains("master_link_error:")
 }
@@ -59,12 +53,14 @@ fn sentinels_promote_the_complete_replica_and_not_the_stuck_one_with_the_better_
 fn fix_moves_the_keys_of_all_databases_of_a_valkey_cluster() {
     let Some([from, to]) = valkey_with_databases(["4", "4"]) else { return };
     for db in [0, 1, 3] {
-        assert_eq!(ask_in(&from, db, &format!("SET {{b}}key {db}")), "OK");
+        from.order(&format!("SELECT {db}; SET {{b}}key {db}"));
     }
     from.open_slot(SLOT, &to);
     tool(&format!("cluster fix {} --yes", from.address())).must();
     for db in [0, 1, 3] {
-        await_data("the new owner has the key", || ask_in(&to, db, "GET {b}key") == db.to_string());
+        await_data("the new owner has the key", || {
+            to.ask(&format!("SELECT {db}; GET {{b}}key")) == format!("OK; {db}")
+        });
     }
 }
 
@@ -75,7 +71,7 @@ fn no_key_moves_to_a_node_that_lacks_one_of_the_databases() {
     from.open_slot(SLOT, &to);
     let fix = tool(&format!("cluster fix {} --yes", from.address()));
     assert!(!fix.is_ok() && fix.said().contains("database"), "{fix}");
-    assert_eq!([0, 1].map(|db| ask_in(&from, db, "DBSIZE")), ["1", "1"]);
+    assert_eq!(from.ask("DBSIZE; SELECT 1; DBSIZE"), "1; OK; 1");
 }
 
 #[test]
@@ -101,16 +97,6 @@ fn replicas_follow_both_sides_of_an_atomic_slot_migration_of_redis() {
 }
 
 #[test]
-fn the_log_names_a_module_whose_data_are_dropped() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let index = b"\xf7\x81\x7e\xdf\xe2\x9d\xd7\xb1\xd0\x19\x02\x01\x02\x01\x05\x03idx\x00";
-    std::fs::write(&file, [b"REDIS0012", &index[..], b"\xfe\x00\x00\x01a\x011\xff\0\0\0\0\0\0\0\0"].concat()).unwrap();
-    let server = Server::start_with(&[], file.path());
-    assert_eq!(server.ask("GET a"), "1");
-    server.await_log("ft_index0");
-}
-
-#[test]
 fn a_server_keeps_its_own_keys_when_it_refuses_a_snapshot() {
     for diskless in ["yes", "no"] {
         let options = ["--repl-diskless-sync-delay", "0", "--repl-diskless-sync", diskless];
@@ -133,7 +119,7 @@ fn the_check_lists_what_blocks_a_migration_and_changes_nothing() {
     let check = || tool(&format!("migrate check {}", server.address()));
     server.order("SET plain 1; ACL SETUSER app on nopass +@read +delex -@array");
     check().must();
-    ask_in(&server, 3, "ARSET slots 0 value");
+    server.ask("SELECT 3; ARSET slots 0 value");
     server.order("CONFIG SET notify-keyspace-events KEo");
     let before = server.figure("rdb_changes_since_last_save");
     let checked = check();

@@ -28,15 +28,14 @@ fn dumped(client: &mut Client, key: &str, prefix: &[u8]) -> Vec<u8> {
 
 /// Strings and integers of about every length at which the format changes its form.
 fn element(rng: &mut Rng, longest: u64) -> Vec<u8> {
+    const BOUNDS: [i64; 13] =
+        [127, 128, 4095, 4096, -4096, -4097, 32767, 32768, -32769, 8_388_607, 8_388_608, i64::MAX, i64::MIN];
     let magnitude = rng.below(64);
     let number = (rng.next_u64() >> magnitude) as i64;
     match rng.below(8) {
         0 => number.to_string().into_bytes(),
         1 => number.wrapping_neg().to_string().into_bytes(),
-        2 => [127i64, 128, 4095, 4096, -4096, -4097, 32767, 32768, -32769, 8_388_607, 8_388_608, i64::MAX, i64::MIN]
-            [rng.below(13) as usize]
-            .to_string()
-            .into_bytes(),
+        2 => BOUNDS[rng.below(13) as usize].to_string().into_bytes(),
         3 => format!("0{number}").into_bytes(),
         4 => vec![b'a'; [0, 1, 63, 64, 125, 126, 127, 4095, 4096, 16_377, 16_378, 16_379][rng.below(longest) as usize]],
         _ => (0..rng.below(30)).map(|_| rng.next_u64() as u8).collect(),

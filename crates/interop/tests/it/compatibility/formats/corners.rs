@@ -1,16 +1,12 @@
-//! A dataset with every type, every encoding and every property of a key that Redis 7.0 can save.
+//! Values at the bounds of each encoding that Redis 7.0 can save. The shared `dataset` adds the functions and a second database.
 
 use quorate_client::Client;
 use quorate_interop::Talk;
 
 use super::must;
 
-/// A function library, as FUNCTION LOAD takes it.
-const LIBRARY: &str = "#!lua name=mylib\nredis.register_function('hello', function() return 'hi' end)";
-
 /// Fills an empty server.
 pub(crate) fn fill(client: &mut Client) {
-    must(client, &[b"FUNCTION", b"LOAD", LIBRARY.as_bytes()]);
     strings(client);
     lists(client);
     sets(client);
@@ -19,7 +15,6 @@ pub(crate) fn fill(client: &mut Client) {
     streams(client);
     client.must("PEXPIREAT string:raw 4102444800123");
     client.must("PEXPIREAT hash:listpack 4102444800456");
-    client.order("SELECT 9; SET other-database yes; SELECT 0");
 }
 
 fn strings(client: &mut Client) {
