@@ -59,7 +59,7 @@ const TEXTS: Values = values(
 );
 
 const VALUES: &[Values] = &[
-    values(&["numkeys", "numfields", "numids"], &["0", "-1", "5"], &["x", "", "9223372036854775807"]),
+    values(&["numkeys", "numfields", "numids"], &["0", "-1", "5"], &["x", "", MAX]),
     values(
         &[
             "count",
@@ -73,10 +73,10 @@ const VALUES: &[Values] = &[
             "frequency",
         ],
         &["1", "2", "5", "10"],
-        &["0", "-1", "-3", "-0", "x", "", "1.5", "4294967296", "9223372036854775807"],
+        &["0", "-1", "-3", "-0", "x", "", "1.5", "4294967296", MAX],
     ),
     values(&["numlocal"], &["0"], &["1", "2", "-1", "x"]),
-    values(&["offset"], &["0", "1", "7", "10"], &["100", "8388608", "-1", "x", "", "9223372036854775807"]),
+    values(&["offset"], &["0", "1", "7", "10"], &["100", "8388608", "-1", "x", "", MAX]),
     values(&["any integer"], &["0", "1", "-1", "2", "3", "10"], INTEGERS),
     values(&["hincrby increment", "incrby increment"], &["1", "-1", "10"], INTEGERS),
     values(&["score", "increment", "any double"], &["1", "2.5", "-3", "0", "1e10", "3"], DOUBLES),
@@ -87,20 +87,16 @@ const VALUES: &[Values] = &[
         &["0", "1"],
         &["3", "4", "-1", "x", "99999999999"],
     ),
-    values(
-        &["seconds", "milliseconds", "ttl", "ms"],
-        &["1000000", "100000000"],
-        &["0", "-1", "x", "", "1.5", "9223372036854775807"],
-    ),
-    values(&["unix-time-seconds"], &["33177117420"], &["0", "1", "-1", "x", "9223372036854775807"]),
-    values(&["unix-time-milliseconds"], &["33177117420000"], &["0", "1", "-1", "x", "9223372036854775807"]),
+    values(&["seconds", "milliseconds", "ttl", "ms"], &["1000000", "100000000"], &["0", "-1", "x", "", "1.5", MAX]),
+    values(&["unix-time-seconds"], &["33177117420"], &["0", "1", "-1", "x", MAX]),
+    values(&["unix-time-milliseconds"], &["33177117420000"], &["0", "1", "-1", "x", MAX]),
     values(&["timeout"], &["0.001", "0.01"], &["-1", "-0.1", "x", "", "nan", "1e400"]),
     values(
         &["wait timeout", "waitaof timeout", "xread milliseconds", "xreadgroup milliseconds"],
         &["1", "5"],
         &["-1", "x", "", "9223372036854775808"],
     ),
-    values(&["min-idle-time", "idle"], &["0", "100000000"], &["-1", "x", "", "9223372036854775807"]),
+    values(&["min-idle-time", "idle"], &["0", "100000000"], &["-1", "x", "", MAX]),
     // A cursor other than 0 would begin at different elements.
     values(&["cursor"], &["0"], &["00", "+0", "-1", "x", "", "18446744073709551616"]),
     values(&["min", "max", "sorted-set start", "sorted-set stop"], &["-inf", "+inf", "0", "1", "(2", "3.5"], BOUNDS),
@@ -164,8 +160,9 @@ const VALUES: &[Values] = &[
     values(&["clientname", "connection-name"], &["tester"], &["a b", "", "\n"]),
 ];
 
-const INTEGERS: &[&str] =
-    &["x", "", " 1", "+1", "01", "-0", "1.5", "9223372036854775807", "9223372036854775808", "-9223372036854775808"];
+/// The largest integer of Redis.
+const MAX: &str = "9223372036854775807";
+const INTEGERS: &[&str] = &["x", "", " 1", "+1", "01", "-0", "1.5", MAX, "9223372036854775808", "-9223372036854775808"];
 const DOUBLES: &[&str] = &["inf", "-inf", "nan", "+5", ".5", "0x10", "1e400", "1e-400", " 1", "x", ""];
 const BOUNDS: &[&str] = &["(", "[", "(x", "[1", "nan", "x", ""];
 const TEXT_BOUNDS: &[&str] = &["-", "+", "[a", "(b", "[c"];

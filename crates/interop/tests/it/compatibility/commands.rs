@@ -45,24 +45,19 @@ fn is_known(command: &str, field: &str) -> bool {
     KNOWN.iter().any(|(name, of, _)| fits(name, command) && fits(of, field))
 }
 
-fn fields(reply: &Reply) -> BTreeMap<String, &Reply> {
-    items(reply).chunks_exact(2).map(|pair| (text(&pair[0]), &pair[1])).collect()
-}
-
-fn sorted(reply: &Reply) -> BTreeSet<String> {
-    items(reply).iter().map(text).collect()
+fn sorted(reply: &Reply) -> String {
+    format!("{:?}", BTreeSet::from_iter(items(reply).iter().map(text)))
 }
 
 /// Flags are sorted, because their order has no meaning. Notes are left out, because each server has its own.
 fn line(reply: &Reply) -> String {
     match reply {
         Reply::Array(items) | Reply::Set(items) => {
-            let name = |reply: &Reply| matches!(reply, Reply::Bulk(name) if name == b"notes");
-            if items.len() % 2 == 0 && items.first().is_some_and(name) {
+            if items.len() % 2 == 0 && items.first() == Some(&Reply::Bulk(b"notes".to_vec())) {
                 return line(&Reply::Array(items[2..].to_vec()));
             }
             match !items.is_empty() && items.iter().all(|item| matches!(item, Reply::Simple(_))) {
-                true => format!("{:?}", sorted(reply)),
+                true => sorted(reply),
                 false => format!("[{}]", items.iter().map(line).collect::<Vec<_>>().join(" ")),
             }
         }
@@ -70,74 +65,40 @@ fn line(reply: &Reply) -> String {
     }
 }
 
-type Told = BTreeMap<String, BTreeMap<&'static str, String>>;
+/// The value of each field of each command.
+type Told = BTreeMap<(String, &'static str), String>;
 
-fn told(client: &mut Client) -> Told {
-    fn take(reply: &Reply, told: &mut Told) {
-        let entry = items(reply);
-        let set = |reply: &Reply| format!("{:?}", sorted(reply));
-        let range = format!("{} {} {}", text(&entry[3]), text(&entry[4]), text(&entry[5]));
-        let known = BTreeMap::from([
+fn take_entries(entries: &Reply, told: &mut Told) {
+    for entry in items(entries).iter().map(items) {
+        let fields = [
             ("arity", text(&entry[1])),
-            ("flags", set(&entry[2])),
-            ("range", range),
-            ("categories", set(&entry[6])),
-            ("tips", set(&entry[7])),
+            ("flags", sorted(&entry[2])),
+            ("range", format!("{} {} {}", text(&entry[3]), text(&entry[4]), text(&entry[5]))),
+            ("categories", sorted(&entry[6])),
+            ("tips", sorted(&entry[7])),
             ("keys", line(&entry[8])),
-        ]);
-        told.insert(text(&entry[0]), known);
-        for subcommand in items(&entry[9]) {
-            take(subcommand, told);
-        }
+        ];
+        told.extend(fields.map(|(field, value)| ((text(&entry[0]), field), value)));
+        take_entries(&entry[9], told);
     }
-    let mut all = Told::new();
-    for entry in items(&client.call(&["COMMAND"]).unwrap()) {
-        take(entry, &mut all);
-    }
-    all
 }
 
-fn documented(client: &mut Client) -> Told {
-    fn take(reply: &Reply, told: &mut Told) {
-        for (name, docs) in fields(reply) {
-            let docs = fields(docs);
-            let compared = ["since", "group", "doc_flags", "deprecated_since", "arguments"];
-            let described = |field: &str| docs.get(field).map_or_else(|| "nothing".to_owned(), |value| line(value));
-            told.insert(name, compared.into_iter().map(|field| (field, described(field))).collect());
-            if let Some(subcommands) = docs.get("subcommands") {
-                take(subcommands, told);
-            }
+fn take_docs(commands: &Reply, told: &mut Told) {
+    for (name, docs) in commands.pairs() {
+        for field in ["since", "group", "doc_flags", "deprecated_since", "arguments"] {
+            told.insert((text(name), field), docs.field(field).map_or_else(|| "nothing".to_owned(), line));
+        }
+        if let Some(subcommands) = docs.field("subcommands") {
+            take_docs(subcommands, told);
         }
     }
-    let mut all = Told::new();
-    take(&client.call(&["COMMAND", "DOCS"]).unwrap(), &mut all);
-    all
 }
 
-/// The facts on which both servers agree.
-fn agreed(mut one: Told, other: &Told) -> Told {
-    one.retain(|name, fields| {
-        let Some(others) = other.get(name) else { return false };
-        fields.retain(|field, value| others.get(field) == Some(&*value));
-        true
-    });
-    one
-}
-
-fn differences(expected: &Told, ours: &Told) -> Vec<String> {
-    let mut found = Vec::new();
-    for (name, fields) in expected {
-        let Some(own) = ours.get(name) else {
-            found.push(format!("{name} is missing"));
-            continue;
-        };
-        for (field, value) in fields {
-            if own.get(field) != Some(value) && !is_known(name, field) {
-                found.push(format!("{name}, {field}:\n  expected {value}\n  ours     {}", own[field]));
-            }
-        }
-    }
-    found
+fn told(server: &Server) -> Told {
+    let mut told = Told::new();
+    take_entries(&server.connect().must("COMMAND"), &mut told);
+    take_docs(&server.connect().must("COMMAND DOCS"), &mut told);
+    told
 }
 
 /// Starts our server and both newer ones.
@@ -150,13 +111,18 @@ fn start() -> Option<(Server, [Server; 2])> {
 #[test]
 fn commands_are_described_as_newer_servers_describe_them() {
     let Some((ours, others)) = start() else { return };
-    let mut own = ours.connect();
-    let [mut valkey, mut redis] = others.each_ref().map(Server::connect);
-    let expected = agreed(told(&mut valkey), &told(&mut redis));
-    assert!(expected.len() > 350, "both servers have only {} commands in common", expected.len());
-    let mut found = differences(&expected, &told(&mut own));
-    let expected = agreed(documented(&mut valkey), &documented(&mut redis));
-    found.extend(differences(&expected, &documented(&mut own)));
+    let own = told(&ours);
+    let [mut agreed, redis] = others.each_ref().map(told);
+    agreed.retain(|fact, value| redis.get(fact) == Some(value));
+    let common = agreed.keys().filter(|(_, field)| *field == "arity").count();
+    assert!(common > 350, "both servers have only {common} commands in common");
+    let mut found = Vec::new();
+    for (fact @ (name, field), expected) in &agreed {
+        match own.get(fact) {
+            Some(value) if value == expected || is_known(name, field) => {}
+            value => found.push(format!("{name}, {field}:\n  expected {expected}\n  ours     {value:?}")),
+        }
+    }
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 

@@ -78,8 +78,6 @@ fn everything_that_a_reference_has_and_we_lack_is_listed_with_a_reason() {
 fn the_plain_port_of_three_shards_replies_as_one_server_does() {
     let Some(report) = run(Source::Plain, 3000, seed()) else { return };
     // The sample is too small for the share of 99.9 %, which `cargo xtask differential --plain` checks.
-    assert!(
-        report.share() > 0.997 && report.differences.iter().all(|difference| difference.reason.is_some()),
-        "{report}"
-    );
+    assert!(report.share() > 0.997, "{report}");
+    assert!(report.differences.iter().all(|difference| difference.reason.is_some()), "{report}");
 }

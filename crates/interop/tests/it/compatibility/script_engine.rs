@@ -96,12 +96,8 @@ fn on_redis(client: &mut Client, source: &str) -> Vec<u8> {
 /// A reply as one line of text, without the script's name.
 fn shown(reply: &[u8], source: &str) -> String {
     let name = quorate_scripting::ScriptId::of(source.as_bytes()).to_string();
-    reply
-        .escape_ascii()
-        .to_string()
-        .replace(&format!(" script: {name}, on"), " @")
-        .replace("\\'", "'")
-        .replace("\\\"", "\"")
+    let text = reply.escape_ascii().to_string().replace("\\'", "'").replace("\\\"", "\"");
+    text.replace(&format!(" script: {name}, on"), " @")
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Tests clusters of our nodes with those of Valkey 9 and Redis 8: heartbeats, failovers, and addresses for clients.
-//! `newer_migration` moves slots between them.
+//! `migration.rs` moves slots between them.
 
 use std::collections::BTreeMap;
 

@@ -9,6 +9,8 @@ use std::path::Path;
 use quorate_interop::cluster::lone;
 use quorate_interop::{Make, Server, Talk, await_that, binary, fields, free_port, items, shown};
 
+use crate::server::acl::call;
+
 const NEWER: [Make; 2] = [Make::Valkey, Make::Redis86];
 
 /// All directives but those that `Server` sets on the command line.
@@ -162,11 +164,7 @@ fn users_are_shown_as_newer_servers_show_them() {
             let [our, their] = [&ours, &theirs].map(|server| {
                 let mut client = server.connect();
                 client.must("ACL DELUSER u");
-                assert_eq!(
-                    shown(&crate::server::acl::call(&mut client, &format!("ACL SETUSER u {rules}"))),
-                    "OK",
-                    "{rules}"
-                );
+                assert_eq!(shown(&call(&mut client, &format!("ACL SETUSER u {rules}"))), "OK", "{rules}");
                 let line = items(&client.reply("ACL LIST")).iter().map(shown).find(|line| line.starts_with("user u "));
                 // Redis 8 shows this for every user, and Valkey 9 for none. Only Valkey has rules for databases.
                 line.unwrap().replace(" sanitize-payload", "").replace(" alldbs", "").replace("(alldbs ", "(")
@@ -194,9 +192,7 @@ fn watched(server: &Server) -> [BTreeMap<String, String>; 2] {
 fn a_file_of_a_newer_sentinel_means_the_same_here() {
     for version in NEWER {
         let Some(mut theirs) = Server::of(version, &[]) else { continue };
-        let primary = free_port();
-        let replica = free_port();
-        let sentinel = free_port();
+        let [primary, replica, sentinel] = [(); 3].map(|()| free_port());
         let file = theirs.directory().join("sentinel.conf");
         let lines = format!(
             "sentinel deny-scripts-reconfig no\nsentinel resolve-hostnames yes\nsentinel announce-hostnames yes\n\

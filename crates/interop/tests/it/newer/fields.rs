@@ -41,14 +41,13 @@ fn other_names(role: &str, client: &mut Client) -> BTreeSet<String> {
     commands.chain(parts.map(|(name, _)| format!("CLIENT LIST {name} of a {role}"))).collect()
 }
 
-/// Checks that the first set, which is ours, has all names that both others have.
-fn check(all: &[BTreeSet<String>]) {
-    let [ours, valkey, redis] = all else { return };
-    let is_known = |name: &&String| KNOWN.iter().any(|(start, _)| name.starts_with(start));
-    let both = valkey.intersection(redis).collect::<BTreeSet<_>>();
+/// Checks that we have all names that both newer servers have.
+fn check(names: fn(Make) -> Option<BTreeSet<String>>) {
+    let [Some(ours), Some(valkey), Some(redis)] = ALL.map(names) else { return };
+    let is_known = |name: &String| KNOWN.iter().any(|(start, _)| name.starts_with(start));
+    let both = &valkey & &redis;
     assert!(both.len() > 200, "both newer servers have only {} names in common", both.len());
-    let missing: Vec<&String> =
-        both.into_iter().filter(|name| !ours.contains(*name)).filter(|name| !is_known(name)).collect();
+    let missing = Vec::from_iter(both.difference(&ours).filter(|name| !is_known(name)));
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
@@ -67,7 +66,7 @@ fn names(make: Make) -> Option<BTreeSet<String>> {
 
 #[test]
 fn servers_have_all_names_that_both_newer_ones_have() {
-    check(&ALL.into_iter().map_while(names).collect::<Vec<_>>());
+    check(names);
 }
 
 /// Lines for a Sentinel whose primary is down: the port is ours, and nothing listens on it.
@@ -83,7 +82,7 @@ fn names_of_sentinel(make: Make) -> Option<BTreeSet<String>> {
 
 #[test]
 fn sentinels_have_all_names_that_both_newer_ones_have() {
-    check(&ALL.into_iter().map_while(names_of_sentinel).collect::<Vec<_>>());
+    check(names_of_sentinel);
 }
 
 #[test]
@@ -126,10 +125,8 @@ fn a_sentinel_logs_the_output_of_its_scripts() {
     std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).unwrap();
     let lines = format!("{}\nsentinel notification-script m {}", watch(), script.display());
     let sentinel = Server::sentinel(Make::Ours, &lines);
-    await_that("the log has both streams", || {
-        let log = sentinel.log();
-        log.contains("\ntold of +sdown\n") && log.contains("\nan error\n")
-    });
+    sentinel.await_log("\ntold of +sdown\n");
+    sentinel.await_log("\nan error\n");
 }
 
 /// INFO's figures about clients after each step.
@@ -163,9 +160,8 @@ fn subscriptions_and_watched_keys_show_at_once() {
     }
 }
 
-/// The traffic of a client as CLIENT LIST shows it, for a client that has sent some requests, and for a blocked one.
-fn traffic(make: Make) -> Option<Vec<String>> {
-    let server = Server::of(make, &[])?;
+/// The traffic as CLIENT LIST shows it, for a client that has sent some requests, and for a blocked one.
+fn traffic(server: &Server) -> [String; 2] {
     let [mut client, mut blocked] = [0; 2].map(|_| server.connect());
     for request in ["PING", "NONE", "GET", "MULTI", "GET a", "EXEC", "WATCH a b"] {
         client.reply(request);
@@ -174,26 +170,22 @@ fn traffic(make: Make) -> Option<Vec<String>> {
     blocked.send("BLPOP x 0");
     server.await_info("blocked_clients", "1");
     let list = client.ask("CLIENT LIST");
-    let of = |command: &str| list.lines().find(|line| line.contains(&format!(" cmd={command} "))).unwrap().to_owned();
-    let is_compared = |part: &&str| ["watch=", "tot-"].iter().any(|start| part.starts_with(start));
-    // The memory of a client depends on the server.
-    let is_traffic = |part: &&str| is_compared(part) && !part.starts_with("tot-mem=");
-    let parts = |line: String| line.split(' ').filter(is_traffic).collect::<Vec<_>>().join(" ");
-    Some([of("client|list"), of("blpop")].into_iter().map(parts).collect())
+    // The memory of a client depends on the server. The texts of errors differ, so the bytes sent to the first client do too.
+    [(" cmd=client|list ", &["tot-mem=", "tot-net-out="][..]), (" cmd=blpop ", &["tot-mem="])].map(
+        |(command, varying)| {
+            let begins = |part: &str, starts: &[&str]| starts.iter().any(|start| part.starts_with(start));
+            let parts = list.lines().find(|line| line.contains(command)).unwrap().split(' ');
+            Vec::from_iter(parts.filter(|part| begins(part, &["watch=", "tot-"]) && !begins(part, varying))).join(" ")
+        },
+    )
 }
 
 #[test]
 fn the_traffic_of_each_client_is_counted_alike() {
-    let ours = traffic(Make::Ours).unwrap();
+    let ours = traffic(&Server::start(&[]));
     assert!(ours[1].starts_with("watch=0 tot-net-in=") && ours[1].ends_with(" tot-net-out=7 tot-cmds=1"), "{ours:?}");
-    for make in &ALL[1..] {
-        let Some(theirs) = traffic(*make) else { continue };
-        // The texts of errors differ, so the number of bytes sent to the first client does too.
-        let without_output = |parts: &[String]| -> Vec<String> {
-            let parts = parts[0].split(' ').filter(|part| !part.starts_with("tot-net-out="));
-            parts.map(str::to_owned).collect()
-        };
-        assert_eq!((without_output(&ours), &ours[1]), (without_output(&theirs), &theirs[1]), "{make:?}");
+    for theirs in Server::each(&ALL[1..], &[]) {
+        assert_eq!(ours, traffic(&theirs));
     }
 }
 
@@ -205,11 +197,8 @@ fn the_event_loop_and_slow_readers_are_counted() {
     let before = names.map(|name| client.figure(name));
     // INFO reuses the CPU time for 1 ms.
     await_that("the sums have grown", || names.iter().zip(before).all(|(name, before)| client.figure(name) > before));
-    await_that("the rates are known", || {
-        ["instantaneous_eventloop_cycles_per_sec", "instantaneous_eventloop_duration_usec"]
-            .iter()
-            .all(|name| client.figure(name) > 0)
-    });
+    let rates = ["instantaneous_eventloop_cycles_per_sec", "instantaneous_eventloop_duration_usec"];
+    await_that("the rates are known", || rates.iter().all(|name| client.figure(name) > 0));
     client.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 10 0 0"]).unwrap();
     client.call(&["SET", "a", &"x".repeat(100_000)]).unwrap();
     assert_eq!(client.ask("GET a"), "closed", "the reply exceeds the limit");
@@ -225,11 +214,10 @@ fn the_event_loop_and_slow_readers_are_counted() {
 fn the_links_of_a_cluster_are_counted() {
     let node = lone(&[]);
     let other = lone(&[]);
-    let mut client = node.connect();
-    assert_eq!(client.figure("cluster_connections"), 0);
+    assert_eq!(node.figure("cluster_connections"), 0);
     node.meet(&other);
-    await_that("each node has connected to the other", || client.figure("cluster_connections") == 2);
-    await_that("the links have buffers", || client.figure("mem_cluster_links") > 0);
+    await_that("each node has connected to the other", || node.figure("cluster_connections") == 2);
+    await_that("the links have buffers", || node.figure("mem_cluster_links") > 0);
 }
 
 #[test]
@@ -252,24 +240,21 @@ fn a_key_counts_once_however_many_clients_use_it() {
 #[test]
 fn the_traffic_of_replication_is_counted() {
     let [primary, replica] = Server::pair(Make::Ours, &[]).unwrap();
-    let mut of_primary = primary.connect();
-    let mut of_replica = replica.connect();
+
     let sent = "total_net_repl_output_bytes";
     let received = "total_net_repl_input_bytes";
-    let before = [of_primary.figure(sent), of_replica.figure(received)];
+    let before = [primary.figure(sent), replica.figure(received)];
     assert!(before[0] > 0 && before[1] > 0, "{before:?}");
-    of_primary.call(&["SET", "a", &"x".repeat(1 << 20)]).unwrap();
+    primary.order(&format!("SET a {}", "x".repeat(1 << 20)));
     await_that("both have counted the value", || {
-        of_primary.figure(sent) > before[0] + (1 << 20) && of_replica.figure(received) > before[1] + (1 << 20)
+        primary.figure(sent) > before[0] + (1 << 20) && replica.figure(received) > before[1] + (1 << 20)
     });
-    assert!(of_replica.figure("total_net_input_bytes") > 1 << 20);
+    assert!(replica.figure("total_net_input_bytes") > 1 << 20);
 }
 
 #[test]
 fn a_client_that_sends_too_much_at_once_is_counted() {
     let server = Server::start(&["--client-query-buffer-limit", "1048576"]);
-    let mut greedy = server.connect();
-    let mut client = server.connect();
-    assert!(greedy.call(&["SET", "a", &"x".repeat(1 << 20)]).is_err(), "the request exceeds the limit");
-    assert_eq!(client.figure("client_query_buffer_limit_disconnections"), 1);
+    assert_eq!(server.call(&["SET", "a", &"x".repeat(1 << 20)]), None, "the request exceeds the limit");
+    assert_eq!(server.figure("client_query_buffer_limit_disconnections"), 1);
 }

@@ -15,6 +15,8 @@ pub(crate) const ADDED_GLOBALS: &[&str] = &[
 
 const CALLS_NIL: &str = "-ERR user_script:1: attempt to call a nil value";
 const INDEXES_NIL: &str = "-ERR user_script:1: attempt to index a nil value";
+const NO_VALUE: &str = "-ERR user_script:1: bad argument #1 to '?' (value expected)";
+const TOO_DEEP: &str = "-ERR user_script:1: stack overflow (the data is nested too deeply)";
 
 /// The scripts with a different reply: each one's line in its file, and a part of the engine's reply that identifies it.
 pub(crate) const DIFFERENCES: &[(&str, &str)] = &[
@@ -41,11 +43,8 @@ pub(crate) const DIFFERENCES: &[(&str, &str)] = &[
     ("return 'abc", "-ERR Error compiling script (new function): user_script:1: unfinished string"),
     // Luau does not know (or knows better) what the function is called.
     ("local a,b=pcall() return b", "-ERR bad argument #1 to '?' (value expected)"),
-    (
-        r#"return tostring(select(2,loadstring("error('x')","=foo")))"#,
-        "-ERR user_script:1: bad argument #1 to '?' (value expected)",
-    ),
-    ("tostring()", "-ERR user_script:1: bad argument #1 to '?' (value expected)"),
+    (r#"return tostring(select(2,loadstring("error('x')","=foo")))"#, NO_VALUE),
+    ("tostring()", NO_VALUE),
     ("return select(2,pcall(string.rep))", "bad argument #1 to 'rep' (string expected, got no value)"),
     ("return select(2,pcall(setmetatable,1,2))", "bad argument #1 to 'setmetatable' (table expected, got number)"),
     ("return {pcall(cjson.encode_max_depth,1,2)}", "bad argument #2 to 'encode_max_depth' (found too many arguments)"),
@@ -90,14 +89,8 @@ pub(crate) const DIFFERENCES: &[(&str, &str)] = &[
     // The order of a table's keys is not defined, and differs.
     ("return cjson.encode({a=1,[1]=2})", r#"{"1":2,"a":1}"#),
     // Our own text.
-    (
-        r#"return type(cmsgpack.unpack(("\145"):rep(5000).."\1"))"#,
-        "-ERR user_script:1: stack overflow (the data is nested too deeply)",
-    ),
-    (
-        r#"return type(cmsgpack.unpack(("\145"):rep(100000).."\1"))"#,
-        "-ERR user_script:1: stack overflow (the data is nested too deeply)",
-    ),
+    (r#"return type(cmsgpack.unpack(("\145"):rep(5000).."\1"))"#, TOO_DEEP),
+    (r#"return type(cmsgpack.unpack(("\145"):rep(100000).."\1"))"#, TOO_DEEP),
     // The collector can't be tuned, and says 200 always.
     (
         concat!(
