@@ -7,9 +7,7 @@ use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, free_po
 
 #[test]
 fn a_replica_reports_an_offset_only_in_the_history_of_its_primary() {
-    let mut primary = Server::start(&[]);
-    let replica = Server::start(&[]);
-    replica.follow(&primary);
+    let [mut primary, replica] = Server::pair(Ours, &[]).unwrap();
     primary.order("SET key value");
     await_data("the replica has the key", || replica.ask("GET key") == "value");
     let offset = replica.figure("slave_repl_offset");

@@ -8,12 +8,14 @@ use quorate_interop::fake::EMPTY_SNAPSHOT;
 use quorate_interop::{Server, TIMEOUT, Talk, await_that, fake, side_by_side};
 
 const MARK: &str = "0123456789abcdef0123456789abcdef01234567";
+/// The offset at which each played snapshot is taken.
+pub(super) const START: usize = 100;
 
 fn full(rest: &[u8]) -> Vec<u8> {
-    [format!("+FULLRESYNC {} 100\r\n", "a".repeat(40)).as_bytes(), rest].concat()
+    [format!("+FULLRESYNC {} {START}\r\n", "a".repeat(40)).as_bytes(), rest].concat()
 }
 
-fn sized(snapshot: &[u8], stream: &[u8]) -> Vec<u8> {
+pub(super) fn sized(snapshot: &[u8], stream: &[u8]) -> Vec<u8> {
     full(&[format!("${}\r\n", snapshot.len()).as_bytes(), snapshot, stream].concat())
 }
 

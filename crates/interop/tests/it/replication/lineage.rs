@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use quorate_client::Reply;
 use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, connect, free_port, tool};
 
 const AOF: [&str; 4] = ["--appendonly", "yes", "--save", ""];
@@ -62,13 +61,11 @@ fn the_tail_of_an_old_primary_is_set_aside_and_replayed_in_its_databases() {
 fn nothing_is_set_aside_for_a_covered_copy_or_a_cache() {
     let off = [&AOF[..], &["--set-aside", "no"]].concat();
     let cache = ["--save", ""];
-    for (options, request, command) in
-        [(&AOF[..], "PUBLISH news 1", "REJOIN"), (&off, "SET old 1", "REJOIN"), (&cache, "SET old 1", "REJOIN")]
-    {
+    for (options, request) in [(&AOF[..], "PUBLISH news 1"), (&off, "SET old 1"), (&cache, "SET old 1")] {
         let (old, new) = split(options);
         old.ask(request);
-        follow(&old, command, &new);
-        assert_eq!((old.ask("MGET old new"), files(&old)), ("[nil 1]".to_owned(), Vec::new()), "{options:?} {command}");
+        follow(&old, "REJOIN", &new);
+        assert_eq!((old.ask("MGET old new"), files(&old)), ("[nil 1]".to_owned(), Vec::new()), "{options:?}");
     }
 }
 
@@ -99,9 +96,7 @@ fn only_the_newest_snapshots_and_the_largest_one_are_kept() {
     let ours = Server::start(&AOF);
     ours.order("SET first 1; SET second 2; SET third 3");
     // The lineage in each later file is longer than these keys.
-    for key in 0..100 {
-        ours.order(&format!("SET filler{key} 1"));
-    }
+    ours.connect().fill(100, (0..100).map(|key| format!("SET filler{key} 1")));
     for round in 1..=5 {
         ours.ask("REPLICAOF NO ONE; SET key 1");
         follow(&ours, "REJOIN", &Server::start(&AOF));
@@ -219,10 +214,8 @@ fn a_strict_replica_in_a_cluster_keeps_another_dataset_until_it_is_told_to_rejoi
     std::fs::copy(other.directory().join("dump.rdb"), file).unwrap();
     nodes.start(1);
     let replica = nodes.node(1);
-    let at = nodes.node(1).address();
-    await_that("status names the way out", || {
-        tool(&format!("status {at}")).out.contains(&format!("(1) at {at}: REJOIN"))
-    });
+    let step = format!("(1) at {}: REJOIN", replica.address());
+    await_that("status names the way out", || replica.tool("status @").out.contains(&step));
     replica.order("REJOIN");
     replica.await_link();
     assert_eq!((replica.ask("DBSIZE").as_str(), replica.figure("set_aside_snapshots")), ("1", 1));
@@ -230,7 +223,7 @@ fn a_strict_replica_in_a_cluster_keeps_another_dataset_until_it_is_told_to_rejoi
 
 #[test]
 fn a_durable_server_that_stops_still_passes_on_the_job_of_a_relayed_worker() {
-    let nodes = quorate_interop::Hosts::replicated(2, &["--sync-replication", "yes", "--save", "3600 1"]);
+    let nodes = Hosts::replicated(2, &["--sync-replication", "yes", "--save", "3600 1"]);
     let old = nodes.node(0);
     let new = nodes.node(1);
     await_that("all are members", || old.figure("sync_repl_members") == 3 && new.figure("sync_repl_complete") == 1);
@@ -276,13 +269,19 @@ fn hellos_do_not_raise_the_offset_of_a_closed_primary() {
     assert_eq!(primary.figure("master_repl_offset"), before);
 }
 
-/// Lets a primary save the key `old` and lose it, and stops it. Returns the snapshot.
-fn flush_and_stop(primary: &mut Server) -> Vec<u8> {
+/// Lets a primary save the key `old` and lose it. Returns the snapshot.
+fn save_and_flush(primary: &Server) -> Vec<u8> {
     primary.order("SET old 1; SAVE");
     let snapshot = std::fs::read(primary.directory().join("dump.rdb")).unwrap();
     assert_eq!(primary.ask("FLUSHALL; SET later 1; WAIT 1 0"), "OK; OK; 1");
-    assert!(primary.shut_down());
     snapshot
+}
+
+/// Stops a primary cleanly, and starts it with this snapshot.
+fn restore(primary: &mut Server, snapshot: &[u8]) {
+    assert!(primary.shut_down());
+    std::fs::write(primary.directory().join("dump.rdb"), snapshot).unwrap();
+    primary.restart();
 }
 
 fn await_restore(primary: &Server, replica: &Server) {
@@ -297,10 +296,8 @@ fn sentinels_and_replicas_follow_an_old_or_foreign_snapshot_after_a_clean_end() 
     other.order("SET old 1; SAVE");
     for foreign in [None, std::fs::read(other.directory().join("dump.rdb")).ok()] {
         let mut deployment = Hosts::watched_with(&[Make::Ours; 2], "save 3600 1", &[Make::Ours], "").unwrap();
-        let primary = &mut deployment.servers[0];
-        let own = flush_and_stop(primary);
-        std::fs::write(primary.directory().join("dump.rdb"), foreign.unwrap_or(own)).unwrap();
-        primary.restart();
+        let own = save_and_flush(&deployment[0]);
+        restore(&mut deployment[0], &foreign.unwrap_or(own));
         await_restore(&deployment.servers[0], &deployment.servers[1]);
     }
 }
@@ -308,9 +305,8 @@ fn sentinels_and_replicas_follow_an_old_or_foreign_snapshot_after_a_clean_end() 
 #[test]
 fn a_cluster_follows_a_restored_snapshot() {
     let mut nodes = Hosts::cluster(1, 1, &["--save", "3600 1"]);
-    let snapshot = flush_and_stop(&mut nodes[0]);
-    std::fs::write(nodes.node(0).directory().join("dump.rdb"), snapshot).unwrap();
-    nodes.start(0);
+    let snapshot = save_and_flush(&nodes[0]);
+    restore(&mut nodes[0], &snapshot);
     await_restore(nodes.node(0), nodes.node(1));
 }
 
@@ -363,16 +359,14 @@ fn a_restore_takes_effect_if_the_file_comes_before_the_stop_or_at_the_second_try
         let [primary, replica] = &mut deployment.servers[..] else { unreachable!("two were started") };
         let dump = primary.directory().join("dump.rdb");
         await_that("the primary knows its Sentinel", || primary.directory().join("primary.tenure").exists());
-        primary.order("SET old 1; SAVE");
-        let snapshot = std::fs::read(&dump).unwrap();
-        assert_eq!(primary.ask("FLUSHALL; SET later 1; WAIT 1 0"), "OK; OK; 1");
+        let snapshot = save_and_flush(primary);
         if tries_twice {
             deployment.sentinels[0].kill();
             assert!(replica.shut_down() && primary.shut_down());
             std::fs::remove_file(&dump).unwrap();
             primary.restart();
         }
-        assert!(matches!(primary.call(&["CONFIG", "SET", "save", ""]), Some(Reply::Simple(_))));
+        assert_eq!(primary.ask_words(&["CONFIG", "SET", "save", ""]), "OK");
         std::fs::write(&dump, snapshot).unwrap();
         assert!(primary.shut_down());
         primary.restart();

@@ -2,16 +2,15 @@
 //! nor any later one, reports the error, and asks for the whole dataset. If that does not help, it asks less and less
 //! often.
 
-use std::io::Write;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, channel};
 
-use quorate_client::Client;
 use quorate_interop::fake::EMPTY_SNAPSHOT;
-use quorate_interop::{Make, Server, TIMEOUT, Talk, await_data, await_that, fake, side_by_side};
+use quorate_interop::{Make, Server, TIMEOUT, await_data, await_that, fake, side_by_side};
+use quorate_resp::encode_request;
 
-const START: usize = 100;
+use super::hostile_primary::{START, sized};
 
 #[derive(Debug, PartialEq, Eq)]
 enum Said {
@@ -20,7 +19,8 @@ enum Said {
 }
 
 struct Primary {
-    port: u16,
+    /// The command that makes a server its replica.
+    replicaof: String,
     hears: Receiver<Said>,
     acked: usize,
 }
@@ -36,11 +36,16 @@ impl Primary {
                 return;
             }
             let (snapshot, requests) = &answers[asked.fetch_add(1, Relaxed).min(answers.len() - 1)];
-            let header = format!("+FULLRESYNC {} {START}\r\n${}\r\n", "a".repeat(40), snapshot.len());
             let _ = told.send(Said::Asks(words[1].clone()));
-            caller.send([header.as_bytes(), snapshot, requests].concat());
+            caller.send(sized(snapshot, requests));
         });
-        Primary { port: address.port(), hears, acked: 0 }
+        Primary { replicaof: format!("REPLICAOF 127.0.0.1 {}", address.port()), hears, acked: 0 }
+    }
+
+    fn replica(&self, options: &[&str]) -> Server {
+        let replica = Server::start(options);
+        replica.order(&self.replicaof);
+        replica
     }
 
     fn await_question(&mut self) -> String {
@@ -69,25 +74,13 @@ impl Primary {
 fn stream(requests: &[&str]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for line in requests {
-        let words: Vec<&str> = line.split(' ').collect();
-        write!(bytes, "*{}\r\n", words.len()).unwrap();
-        for word in &words {
-            write!(bytes, "${}\r\n{word}\r\n", word.len()).unwrap();
-        }
+        encode_request(&mut bytes, &Vec::from_iter(line.split(' ')));
     }
     bytes
 }
 
-/// Starts a replica of this primary, and connects to it.
-fn follow(options: &[&str], primary: &Primary) -> (Server, Client) {
-    let server = Server::start(options);
-    let mut client = server.connect();
-    client.order(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
-    (server, client)
-}
-
-fn await_error(client: &mut Client, part: &str) {
-    await_that(&format!("INFO mentions {part}"), || client.info("master_link_error").contains(part));
+fn await_error(server: &Server, part: &str) {
+    await_that(&format!("INFO mentions {part}"), || server.info("master_link_error").contains(part));
 }
 
 /// `part` is a part of the error with which the replica stops.
@@ -96,17 +89,17 @@ fn stops_before(bad: &[&str], part: &str) {
     let whole = stream(&[good, bad].concat());
     let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, whole)]);
     // The second attempt offers the same empty snapshot, which lacks the good requests.
-    let (server, mut client) = follow(&["--databases", "2", "--replica-refuse-empty-primary", "no"], &primary);
+    let server = primary.replica(&["--databases", "2", "--replica-refuse-empty-primary", "no"]);
     assert_eq!(primary.await_question(), "?");
-    await_error(&mut client, part);
-    assert_eq!(client.info("master_link_status"), "down");
+    await_error(&server, part);
+    assert_eq!(server.info("master_link_status"), "down");
     // The same stream would fail again, so the replica must ask for the whole dataset.
     assert_eq!(primary.await_question(), "?", "{part}");
     assert!(primary.acked <= START + stream(good).len(), "{part}: {} is acknowledged", primary.acked);
     await_that("the second attempt has failed, too", || server.log().matches("can't apply").count() >= 2);
-    await_error(&mut client, part);
-    assert_eq!(client.ask("MGET a b"), "[1 nil]", "{bad:?}");
-    assert_eq!(client.figure("master_repl_offset") as usize, START + stream(good).len(), "{bad:?}");
+    await_error(&server, part);
+    assert_eq!(server.ask("MGET a b"), "[1 nil]", "{bad:?}");
+    assert_eq!(server.figure("master_repl_offset") as usize, START + stream(good).len(), "{bad:?}");
 }
 
 #[test]
@@ -131,18 +124,28 @@ fn half_a_transaction_is_no_state_to_go_on_from() {
     let one_key: &[u8] = b"REDIS0009\xfe\x00\x00\x01a\x011\xff\0\0\0\0\0\0\0\0";
     let mut primary =
         Primary::play(vec![(EMPTY_SNAPSHOT, stream(&[&good[..], &bad].concat())), (one_key, stream(&good))]);
-    let (_server, mut client) = follow(&[], &primary);
+    let server = primary.replica(&[]);
     assert_eq!(primary.await_question(), "?");
     assert_eq!(primary.await_question(), "?");
     assert!(primary.acked <= START + stream(&good).len());
     primary.await_ack(START + stream(&good).len());
-    assert_eq!(client.ask("GET n"), "1");
-    assert_eq!((client.info("master_link_error"), client.info("master_link_status")), (String::new(), "up".into()));
+    assert_eq!(server.ask("GET n"), "1");
+    assert_eq!((server.info("master_link_error"), server.info("master_link_status")), (String::new(), "up".into()));
+}
+
+/// Returns a replica that has applied and acknowledged all requests.
+fn applying(requests: &[&str]) -> Server {
+    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, stream(requests))]);
+    let server = primary.replica(&[]);
+    primary.await_question();
+    primary.await_ack(START + stream(requests).len());
+    assert_eq!(server.info("master_link_error"), "");
+    server
 }
 
 #[test]
 fn what_fails_without_a_change_of_data_ends_no_link() {
-    let good = stream(&[
+    let server = applying(&[
         "SELECT 0",
         "SET a 1",
         // Valkey 8 and later replicate these.
@@ -154,33 +157,24 @@ fn what_fails_without_a_change_of_data_ends_no_link() {
         "SPUBLISH channel text",
         "REPLCONF GETACK *",
     ]);
-    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, good.clone())]);
-    let (_server, mut client) = follow(&[], &primary);
-    primary.await_question();
-    primary.await_ack(START + good.len());
-    assert_eq!([client.ask("GET a"), client.info("master_link_error")], ["2", ""]);
+    assert_eq!(server.ask("GET a"), "2");
 }
 
 /// Valkey 9 replicates this command when it removes a slot's keys.
 #[test]
 fn a_flushed_slot_is_flushed_here_too() {
-    let good =
-        stream(&["SELECT 0", "MSET a 1 {a}b 1 b 1", "SELECT 1", "SET a 1", "CLUSTER FLUSHSLOT 15495", "SET c 1"]);
-    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, good.clone())]);
-    let (_server, mut client) = follow(&[], &primary);
-    primary.await_question();
-    primary.await_ack(START + good.len());
-    assert_eq!(client.ask("MGET a {a}b b; SELECT 1; MGET a c"), "[nil nil 1]; OK; [nil 1]");
-    assert_eq!(client.info("master_link_error"), "");
+    let server =
+        applying(&["SELECT 0", "MSET a 1 {a}b 1 b 1", "SELECT 1", "SET a 1", "CLUSTER FLUSHSLOT 15495", "SET c 1"]);
+    assert_eq!(server.ask("MGET a {a}b b; SELECT 1; MGET a c"), "[nil nil 1]; OK; [nil 1]");
 }
 
 #[test]
 fn a_primary_is_asked_ever_more_rarely_for_what_does_not_help_until_an_operator_says_so() {
     let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, stream(&["SELECT 0", "HNEW h f 1"]))]);
-    let (server, mut client) = follow(&[], &primary);
+    let server = primary.replica(&[]);
     server.await_log("whole dataset in 10 s");
     assert_eq!(primary.count_questions(), 2);
-    client.call(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()]).unwrap();
+    server.ask(&primary.replicaof);
     await_that("the replica tries again at once", || server.log().matches("whole dataset in 1 s").count() == 2);
     assert_eq!(primary.count_questions(), 1);
 }
@@ -190,10 +184,10 @@ fn a_snapshot_that_can_not_be_read_either_costs_no_data() {
     let good = stream(&["SELECT 0", "SET a 1", "HNEW h f 1"]);
     let unreadable: &[u8] = b"REDIS0009\xfe\x00\x00\x01k\x01v\xc9\xc9\xff\0\0\0\0\0\0\0\0";
     let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, good), (unreadable, Vec::new())]);
-    let (_server, mut client) = follow(&[], &primary);
+    let server = primary.replica(&[]);
     assert_eq!((primary.await_question(), primary.await_question()), ("?".to_owned(), "?".to_owned()));
-    await_error(&mut client, "this replica keeps its data");
-    assert_eq!(client.ask("GET a"), "1");
+    await_error(&server, "this replica keeps its data");
+    assert_eq!(server.ask("GET a"), "1");
 }
 
 #[test]
@@ -201,27 +195,25 @@ fn a_replica_that_takes_over_stops_before_what_it_can_not_apply() {
     let requests = ["SELECT 0", "SET a 1", "HNEW h f 1", "SET b 1"];
     let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, stream(&requests))]);
     let server = Server::start(&[]);
-    let mut client = server.connect();
     // While clients are paused, the replica reads the stream but does not apply it.
-    client.order(&format!("CLIENT PAUSE 100000 WRITE; REPLICAOF 127.0.0.1 {}", primary.port));
+    server.order(&format!("CLIENT PAUSE 100000 WRITE; {}", primary.replicaof));
     primary.await_question();
     server.await_info("slave_read_repl_offset", &(START + stream(&requests).len()).to_string());
-    client.call(&["REPLICAOF", "NO", "ONE"]).unwrap();
-    assert_eq!(client.ask("MGET a b"), "[1 nil]");
+    server.ask("REPLICAOF NO ONE");
+    assert_eq!(server.ask("MGET a b"), "[1 nil]");
     assert!(server.log().contains("'hnew' fails"));
 }
 
 #[test]
 fn a_replica_with_fewer_databases_than_a_real_primary_keeps_what_it_holds() {
     let Some(primary) = Server::of(Make::Redis, &["--repl-diskless-sync-delay", "0"]) else { return };
-    let replica = Server::start(&["--databases", "2"]);
-    let mut client = replica.connect();
+    let server = Server::start(&["--databases", "2"]);
     primary.order("SET a 1");
-    client.order(&primary.replicaof());
-    await_data("the replica has the key", || client.ask("GET a") == "1");
+    server.order(&primary.replicaof());
+    await_data("the replica has the key", || server.ask("GET a") == "1");
     primary.order("SELECT 5; SET a 2");
-    await_error(&mut client, "'select' fails");
+    await_error(&server, "'select' fails");
     // The snapshot contains that database too.
-    await_error(&mut client, "database 5");
-    assert_eq!(client.ask("GET a"), "1");
+    await_error(&server, "database 5");
+    assert_eq!(server.ask("GET a"), "1");
 }
