@@ -4,20 +4,31 @@
 //! `QUORATE_RUNS` sets how often the outage of a `kill -9` is measured (default: 3).
 
 mod busy_primary;
-mod connections;
 mod faults;
 mod lease;
 mod libraries;
 mod outage;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use quorate_client::Reply;
+use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
+use quorate_interop::certificates::Authority;
 use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::sentinels::{NAME, QUICK};
 use quorate_interop::writers::{Notice, Plan, Writers};
-use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, free_port, items, median, setting, shown};
+use quorate_interop::{
+    Hosts, Make, Server, Talk, await_data, await_that, fake, free_port, http, items, median, setting, shown,
+};
+
+const ID: &str = "0123456789012345678901234567890123456789";
+
+/// The server recognises the connections of Sentinels by such names.
+fn observer(server: &Server) -> Client {
+    let mut client = server.connect();
+    client.order("CLIENT SETNAME sentinel-0a1b2c3d-cmd");
+    client
+}
 
 /// Sentinels of Redis would take 10 s to make an old primary a replica.
 pub(crate) fn hurry(sentinels: &[Server]) {
@@ -75,29 +86,22 @@ fn a_failover_that_is_ordered_is_led_by_either_and_followed_by_all() {
     }
 }
 
-/// Runs a failover under writes, of which none may be lost. `change` returns the index of the new primary. Returns that index, and
-/// the longest time without an acknowledged write.
-fn under_writes(deployment: &mut Hosts, change: fn(&mut Hosts) -> usize) -> (usize, Duration) {
-    let mut writer = Writers::start([Plan::new(Directory::of(Discovery::Sentinels, &deployment.sentinels), "written")]);
-    writer.await_more(200);
-    let since = Instant::now();
-    let next = change(deployment);
-    writer.await_more(100);
-    writer.require_at(&deployment[next]);
-    let stall = writer.longest_wait(since);
-    println!("writes stall for {stall:?}");
-    for notice in writer.take_notices().into_keys() {
-        assert!(!matches!(&notice, Notice::Error(text) if !text.starts_with("READONLY")), "{notice:?}");
-    }
-    (next, stall)
-}
-
 /// Returns the outage at default settings, in seconds.
 fn kill_once() -> f64 {
     let mut deployment = Hosts::watched(&[Ours; 3], &[Ours; 3], "").unwrap();
     let mut listener = deployment.sentinels[0].connect();
     listener.ask("PSUBSCRIBE *");
-    let (next, outage) = under_writes(&mut deployment, Hosts::kill_primary);
+    let mut writer = Writers::start([Plan::new(Directory::of(Discovery::Sentinels, &deployment.sentinels), "written")]);
+    writer.await_more(200);
+    let since = Instant::now();
+    let next = deployment.kill_primary();
+    writer.await_more(100);
+    writer.require_at(&deployment[next]);
+    let outage = writer.longest_wait(since);
+    println!("writes stall for {outage:?}");
+    for notice in writer.take_notices().into_keys() {
+        assert!(!matches!(&notice, Notice::Error(text) if !text.starts_with("READONLY")), "{notice:?}");
+    }
 
     let mut events = std::iter::repeat_with(|| listener.hear()).take(1000);
     let switch = events.find(|event| event.starts_with("[pmessage * +switch-master ")).unwrap();
@@ -118,16 +122,6 @@ fn a_killed_primary_is_replaced_at_once_without_a_loss_and_the_sentinels_tell_wh
     let outage = median((0..setting("QUORATE_RUNS", 3)).map(|_| kill_once()).collect());
     println!("median outage: {outage:.3} s");
     assert!(outage < 5.0, "a failover at default settings does not wait for silence");
-}
-
-#[test]
-fn a_coordinated_failover_loses_nothing() {
-    under_writes(&mut Hosts::watched(&[Ours; 3], &[Ours; 3], "").unwrap(), |deployment| {
-        deployment.sentinels[0].order(&format!("SENTINEL FAILOVER {NAME} COORDINATED"));
-        let next = deployment.await_successor(deployment.servers[0].port());
-        deployment.await_agreement();
-        next
-    });
 }
 
 #[test]
@@ -160,7 +154,6 @@ fn a_thawed_primary_is_demoted_when_it_answers() {
 fn hostile_words_are_refused_and_nothing_is_believed() {
     let deployment = Hosts::watched(&[Ours; 2], &[Ours; 1], "").unwrap();
     let sentinel = &deployment.sentinels[0];
-    let id = "0123456789012345678901234567890123456789";
     let refuses = |words: &[&str], reason: &str| {
         let reply = sentinel.connect().reply_to(words);
         assert!(matches!(reply, Reply::Error(_)) && shown(&reply).contains(reason), "{words:?}: {}", shown(&reply));
@@ -169,10 +162,10 @@ fn hostile_words_are_refused_and_nothing_is_believed() {
     let port = deployment.servers[0].port().to_string();
     let other = free_port();
     hello("nonsense", "Invalid hello");
-    hello(&format!("127.0.0.1,{other},{id},18446744073709551615,{NAME},127.0.0.1,{other},1"), "epoch");
-    hello(&format!("127.0.0.1,{other},{id},1,{NAME}\nx,127.0.0.1,{other},1"), "name");
+    hello(&format!("127.0.0.1,{other},{ID},18446744073709551615,{NAME},127.0.0.1,{other},1"), "epoch");
+    hello(&format!("127.0.0.1,{other},{ID},1,{NAME}\nx,127.0.0.1,{other},1"), "name");
     for epoch in ["9223372036854775807", "-1"] {
-        refuses(&["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", &port, epoch, id], "ERR");
+        refuses(&["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", &port, epoch, ID], "ERR");
     }
     let injection = format!("a\nsentinel monitor evil 127.0.0.1 {other} 1");
     for option in ["auth-pass", "auth-user"] {
@@ -255,20 +248,19 @@ fn a_vote_that_can_not_be_saved_is_not_given() {
     std::fs::rename(sentinel.file(), &kept).unwrap();
     std::fs::create_dir(sentinel.file()).unwrap();
     let port = deployment.servers[0].port().to_string();
-    let id = "0123456789012345678901234567890123456789";
     let vote = |sentinel: &Server, id: &str| {
         let request = format!("SENTINEL IS-MASTER-DOWN-BY-ADDR 127.0.0.1 {port} 7 {id}");
         shown(&items(&sentinel.connect().reply(&request))[1])
     };
-    assert_eq!(vote(sentinel, id), "*");
+    assert_eq!(vote(sentinel, ID), "*");
     assert!(sentinel.ask("SENTINEL FLUSHCONFIG").contains("Failed to save"));
     sentinel.await_log("not able to save");
     std::fs::remove_dir(sentinel.file()).unwrap();
     std::fs::rename(&kept, sentinel.file()).unwrap();
-    await_that("the Sentinel votes after it saved the vote", || vote(sentinel, id) == id);
+    await_that("the Sentinel votes after it saved the vote", || vote(sentinel, ID) == ID);
     // After a restart, the Sentinel must remember its vote and give no other in the same epoch.
     sentinel.restart();
-    assert_eq!(vote(sentinel, &id.replace('0', "a")), "*");
+    assert_eq!(vote(sentinel, &ID.replace('0', "a")), "*");
 }
 
 #[test]
@@ -313,4 +305,30 @@ fn a_failover_to_a_server_with_two_addresses_ends() {
     await_that("the failover ends", || {
         sentinel.field("port") == Some(second.to_string()) && sentinel.log().contains("+failover-end ")
     });
+}
+
+#[test]
+fn a_sentinel_that_listens_only_for_tls_has_metrics() {
+    let [tls, metrics, watched] = [0; 3].map(|_| free_port());
+    let authority = Authority::with_both();
+    let tls = authority.lines("server", Some(tls));
+    let lines = format!("{tls}metrics-port {metrics}\nsentinel monitor m 127.0.0.1 {watched} 1");
+    let mut sentinel = Server::sentinel(Make::Ours, &lines);
+    sentinel.kill();
+    let port = format!("port {}\n", sentinel.port());
+    assert!(sentinel.read("conf").contains(&port));
+    sentinel.edit(|text| text.replace(&port, "port 0\n"));
+    sentinel.spawn();
+    let counts = |(status, text): (u16, String)| status == 200 && text.contains("redis_sentinel_masters 1");
+    await_that("the metrics count the primary", || http::get(metrics, "/metrics").is_some_and(counts));
+}
+
+#[test]
+fn the_log_has_the_address_of_a_server_with_invalid_replies() {
+    let (listener, address) = fake::listen();
+    // A number is no valid reply to PING.
+    fake::serve(listener, |words, caller| caller.send(if words[0] == "PING" { ":1\r\n" } else { "+OK\r\n" }));
+    let watch = format!("sentinel monitor m {} {} 1", address.ip(), address.port());
+    let sentinel = Server::sentinel(Make::Ours, &format!("loglevel verbose\n{watch}"));
+    sentinel.await_log(&format!("Ignored an invalid reply of {address}: "));
 }

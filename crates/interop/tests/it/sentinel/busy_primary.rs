@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::sentinels::QUICK;
-use quorate_interop::{Hosts, Server, Talk, assert_in_time, await_that, is_redis_installed, pause, setting};
+use quorate_interop::{Hosts, Talk, assert_in_time, await_that, is_redis_installed, pause, setting};
+
+use super::observer;
 
 /// The script uses a key that it did not declare, so it runs exclusively and blocks all other requests.
 const ENDLESS: &str = "redis.call('get', 'undeclared') while true do end";
@@ -22,13 +24,6 @@ fn deploy(server_lines: &str) -> Hosts {
     let lines = format!("busy-reply-threshold 500\n{server_lines}");
     let sentinels = if is_redis_installed() { [Ours, Redis, Redis] } else { [Ours; 3] };
     Hosts::watched_with(&[Ours; 2], &lines, &sentinels, QUICK).unwrap()
-}
-
-/// The server recognises the connections of Sentinels by such names.
-fn observer(server: &Server) -> Client {
-    let mut client = server.connect();
-    client.order("CLIENT SETNAME sentinel-0a1b2c3d-cmd");
-    client
 }
 
 fn nobody_minds(deployment: &Hosts, mut is_over: impl FnMut() -> bool) {

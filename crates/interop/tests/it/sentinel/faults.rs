@@ -5,52 +5,45 @@ use std::time::Duration;
 
 use quorate_interop::faults::{Row, SENTINEL_CASES};
 
-/// How long a primary may take writes without confirmations: one term of its leader lease, and a margin for busy
-/// machines.
-const TAKEN_MAX: Duration = Duration::from_millis(600);
-
 fn play(name: &str, is_durable: bool) -> Option<Row> {
     crate::cluster::faults::play_case(&SENTINEL_CASES, 3, name, is_durable)
 }
 
+/// A primary may take writes without confirmations for one term of its leader lease, and a margin for busy machines.
+fn takes_little(name: &str) {
+    let Some(row) = play(name, false) else { return };
+    assert!(row.lost_for < Duration::from_millis(600), "{row:?}");
+}
+
 #[test]
 fn a_primary_that_is_cut_off_with_clients_takes_little_more() {
-    if let Some(row) = play("partition", false) {
-        assert!(row.lost_for < TAKEN_MAX, "{row:?}");
-    }
+    takes_little("partition");
 }
 
 #[test]
 fn new_sentinels_guard_the_primary_within_seconds() {
-    if let Some(row) = play("early", false) {
-        assert!(row.lost_for < TAKEN_MAX, "{row:?}");
-    }
+    takes_little("early");
 }
 
 #[test]
 fn a_frozen_primary_takes_nothing_when_it_wakes_up() {
-    if let Some(row) = play("freeze", false) {
-        assert!(row.lost_for < TAKEN_MAX, "{row:?}");
-    }
+    takes_little("freeze");
 }
 
 #[test]
 fn a_primary_that_is_back_at_once_with_nothing_takes_nothing() {
-    if let Some(row) = play("restart-empty", false) {
-        assert_eq!(row.lost.total(), 0, "{row:?}");
-    }
+    let Some(row) = play("restart-empty", false) else { return };
+    assert_eq!(row.lost.total(), 0, "{row:?}");
 }
 
 #[test]
 fn one_sentinel_that_is_cut_off_changes_nothing() {
-    if let Some(row) = play("partition-sentinel", false) {
-        assert_eq!((row.lost.total(), row.replaced), (0, None));
-    }
+    let Some(row) = play("partition-sentinel", false) else { return };
+    assert_eq!((row.lost.total(), row.replaced), (0, None));
 }
 
 #[test]
 fn a_durable_primary_that_is_cut_off_loses_nothing_although_its_clock_jumps_back() {
-    if let Some(row) = play("clock-jump", true) {
-        assert_eq!((row.lost.total(), row.overlap), (0, Duration::ZERO), "{row:?}");
-    }
+    let Some(row) = play("clock-jump", true) else { return };
+    assert_eq!((row.lost.total(), row.overlap), (0, Duration::ZERO), "{row:?}");
 }

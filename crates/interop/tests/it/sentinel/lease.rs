@@ -6,6 +6,8 @@ use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::{Hosts, Server, Talk, await_that};
 
+use super::{ID, observer};
+
 #[test]
 fn writes_wait_while_a_majority_and_a_replica_are_silent_and_reads_do_not() {
     let deployment = Hosts::watched(&[Ours; 2], &[Ours; 3], "").unwrap();
@@ -106,36 +108,27 @@ fn under_other_sentinels_nothing_is_held_back_but_after_a_freeze() {
 #[test]
 fn confirmations_with_invalid_arguments_are_refused() {
     let server = Server::configured(Ours, "");
-    let id = "0123456789012345678901234567890123456789";
-    for words in [
-        ["x", "3", "100", "500", "0"],
-        [id, "-1", "100", "500", "0"],
-        [id, "3", "x", "500", "0"],
-        [id, "3", "100", "99999999999999999999", "0"],
-        [id, "3", "100", "500", "-7"],
-    ] {
-        let asked: Vec<&str> = ["LEASE", "CONFIRM"].into_iter().chain(words).collect();
-        assert!(matches!(server.call(&asked), Some(Reply::Error(_))), "{words:?}");
+    let confirm = |words: &str| server.connect().reply(&format!("LEASE CONFIRM {}", words.replace("ID", ID)));
+    for words in
+        ["x 3 100 500 0", "ID -1 100 500 0", "ID 3 x 500 0", "ID 3 100 99999999999999999999 0", "ID 3 100 500 -7"]
+    {
+        assert!(matches!(confirm(words), Reply::Error(_)), "{words}");
     }
     // This stamp lies in the server's future, so it confirms nothing.
-    let stamp = i64::MAX.to_string();
-    let asked = ["LEASE", "CONFIRM", id, "1", "100", "500", &stamp];
-    assert!(matches!(server.call(&asked), Some(Reply::Int(_))));
+    assert!(matches!(confirm(&format!("ID 1 100 500 {}", i64::MAX)), Reply::Int(_)));
     assert_eq!(server.info("tenure"), "unwatched");
     server.order("SET key value");
 }
 
 #[test]
 fn lease_and_tenure_are_the_same_command() {
-    let id = "0123456789012345678901234567890123456789";
     let server = Server::configured(Ours, "");
     let answers = ["LEASE", "TENURE"].map(|name| {
-        let mut sentinel = server.connect();
-        // The thread for Sentinels serves connections with such a name. It notices when they close.
-        sentinel.order("CLIENT SETNAME sentinel-0a1b2c3d-cmd");
+        // The thread for Sentinels notices when their connections close.
+        let mut sentinel = observer(&server);
         let mut stamp = "0".to_owned();
         for _ in 0..2 {
-            let reply = sentinel.call(&[name, "CONFIRM", id, "1", "10000", "10000", &stamp]).unwrap();
+            let reply = sentinel.call(&[name, "CONFIRM", ID, "1", "10000", "10000", &stamp]).unwrap();
             let Reply::Int(next) = reply else { panic!("{name} returns {reply:?} instead of a stamp") };
             stamp = next.to_string();
         }

@@ -1,11 +1,8 @@
 //! Tests a primary that returns without its data after an outage in which its Sentinels ended, too.
 
-use std::path::PathBuf;
-
-use quorate_client::Reply;
 use quorate_interop::Make::Ours;
 use quorate_interop::sentinels::NAME;
-use quorate_interop::{Hosts, Server, Talk, await_data, await_that};
+use quorate_interop::{Hosts, Server, Talk, await_data, await_that, side_by_side};
 
 fn has_key(server: &Server) -> bool {
     server.try_ask("GET key") == "old"
@@ -43,6 +40,10 @@ fn begin_to_load(server: &mut Server, seconds: u32) {
     server.await_info("loading", "1");
 }
 
+fn await_refusal(replica: &Server) {
+    await_that("the replica refuses the primary", || replica.info("master_link_error").contains("refused"));
+}
+
 fn await_the_saver_leads(deployment: &Hosts) {
     let saver = deployment.servers[2].port();
     await_that("the replica with the data leads", || {
@@ -67,17 +68,13 @@ fn an_empty_primary_is_neither_named_nor_confirmed_while_a_replica_loads() {
     for server in &mut deployment.servers {
         server.spawn();
     }
-    let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
-    let is_loading = || saver.info("loading") == "1";
-    await_that("the replica loads", is_loading);
-    await_that("the primary answers", || !primary.info("tenure").is_empty());
-    for sentinel in &mut deployment.sentinels {
-        sentinel.restart();
-    }
+    deployment[2].await_info("loading", "1");
+    await_that("the primary answers", || !deployment[0].info("tenure").is_empty());
+    deployment.start_sentinels();
     await_that("the replica has loaded", || {
         let named = deployment.sentinels[0].named_primary();
-        let standing = primary.info("tenure");
-        let still_loads = is_loading();
+        let standing = deployment[0].info("tenure");
+        let still_loads = deployment[2].info("loading") == "1";
         assert!(!still_loads || named.is_none() && standing == "held", "{named:?}, {standing:?}");
         !still_loads
     });
@@ -119,9 +116,7 @@ fn an_absent_primary_is_not_named_while_a_replica_loads() {
 fn an_empty_replica_does_not_replace_an_empty_primary_while_the_one_with_the_data_restarts() {
     let mut deployment = after_outage("");
     deployment.start_all([0, 2]);
-    await_that("the replica refuses the primary", || {
-        deployment.servers[2].info("master_link_error").contains("refused")
-    });
+    await_refusal(&deployment[2]);
     deployment.start_sentinels();
     // They go on waiting for the other replica.
     let knows = |sentinel: &Server| sentinel.try_ask(&format!("SENTINEL INFO-CACHE {NAME}")).contains("refused");
@@ -151,14 +146,11 @@ fn a_replica_that_returns_late_replaces_a_primary_that_is_still_empty() {
 fn a_primary_that_has_taken_a_write_stays() {
     let mut deployment = after_outage("primary-lease-wait 0");
     deployment.start_all(0..3);
-    let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
-    await_that("the replica refuses the primary", || saver.info("master_link_error").contains("refused"));
+    await_refusal(&deployment[2]);
     // The primary is empty again, but a failover would undo this deletion.
-    primary.order("SET key new");
-    assert_eq!(primary.call(&["DEL", "key"]), Some(Reply::Int(1)));
-    for sentinel in &mut deployment.sentinels {
-        sentinel.restart();
-    }
+    assert_eq!(deployment[0].ask("SET key new; DEL key"), "OK; 1");
+    deployment.start_sentinels();
+    let primary = &deployment[0];
     await_that("all confirm the primary", || primary.info("tenure_monitors") == "3");
     primary.order("SET key new");
     assert!(deployment.sentinels.iter().all(|sentinel| !sentinel.log().contains("+sdown master")));
@@ -169,8 +161,7 @@ fn an_empty_primary_answers_no_read_before_it_is_confirmed() {
     let mut deployment = after_outage("primary-lease-wait 600");
     deployment.start_all(0..3);
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
-    let mut reader = primary.connect();
-    reader.send("GET key");
+    let mut reader = primary.begin("GET key");
     await_that("the read waits", || primary.info("blocked_clients") == "1");
     // It answers LOADING while it looks at the primary's snapshot.
     await_data("the replica has kept the key", || has_key(saver));
@@ -196,10 +187,6 @@ fn durable_shard_after_outage(is_due: impl Fn(&Hosts) -> bool) -> Hosts {
     deployment
 }
 
-fn votes_of(sentinel: &Server) -> PathBuf {
-    sentinel.file().with_added_extension("votes")
-}
-
 fn assert_one_failover_restores(mut deployment: Hosts) {
     deployment.start_all(0..3);
     deployment.start_sentinels();
@@ -217,22 +204,21 @@ fn a_durable_shard_needs_one_failover_for_its_empty_primary() {
 /// The three members were the majority that stored the last membership, and one of them has lost it.
 #[test]
 fn a_durable_shard_recovers_although_its_witnesses_have_stored_no_membership() {
-    let text = |sentinel: &Server| std::fs::read_to_string(votes_of(sentinel)).unwrap_or_default();
-    let two_vote = |all: &Hosts| all.sentinels.iter().filter(|it| text(it).contains("\nvote ")).count() == 2;
+    let two_vote =
+        |all: &Hosts| all.sentinels.iter().filter(|it| it.read("conf.votes").contains("\nvote ")).count() == 2;
     let deployment = durable_shard_after_outage(two_vote);
     for sentinel in &deployment.sentinels {
-        let without_votes: String =
-            text(sentinel).split_inclusive('\n').filter(|it| !it.starts_with("vote ")).collect();
-        std::fs::write(votes_of(sentinel), without_votes).unwrap();
+        let text = sentinel.read("conf.votes");
+        let without_votes = String::from_iter(text.split_inclusive('\n').filter(|it| !it.starts_with("vote ")));
+        std::fs::write(sentinel.directory().join("conf.votes"), without_votes).unwrap();
     }
     assert_one_failover_restores(deployment);
 }
 
 #[test]
 fn a_new_sentinel_whose_primary_is_a_replica_finds_the_best_copy() {
-    let mut sites = Vec::new();
-    for (is_circle, best) in [(false, 1), (true, 0), (true, 1)] {
-        let servers = Server::pair(quorate_interop::Make::Ours, &[]).unwrap();
+    side_by_side([(false, 1), (true, 0), (true, 1)], |(is_circle, best)| {
+        let servers = Server::pair(Ours, &[]).unwrap();
         servers[1].order("REPLICAOF NO ONE");
         servers[best].order("SET last 1");
         if is_circle {
@@ -242,15 +228,13 @@ fn a_new_sentinel_whose_primary_is_a_replica_finds_the_best_copy() {
         }
         servers[0].order(&servers[1].replicaof());
         let line = format!("sentinel monitor mymaster 127.0.0.1 {} 1", servers[0].port());
-        sites.push((Server::sentinel(quorate_interop::Make::Ours, &line), servers, best));
-    }
-    for (sentinel, servers, best) in sites {
+        let sentinel = Server::sentinel(Ours, &line);
         await_that("the best copy leads", || {
             servers[best].is_primary() && sentinel.named_primary() == Some(servers[best].port())
         });
         servers[1 - best].await_link();
         assert_eq!(servers[best].ask("GET last"), "1");
-    }
+    });
 }
 
 #[test]
