@@ -1,6 +1,6 @@
 //! Compares ACLs with those of Redis: the same descriptions, errors and denials. Each server also logs in to the other.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::process::Command;
 
 use quorate_client::{Client, Reply};
@@ -12,12 +12,6 @@ use quorate_interop::{Hosts, Make, Ran, Server, Talk, await_data, await_that, it
 /// A `_` stands for a space within a word.
 pub(crate) fn call(client: &mut Client, line: &str) -> Reply {
     client.call(&Vec::from_iter(line.split(' ').map(|word| word.replace('_', " ")))).unwrap()
-}
-
-fn logged_in(server: &Server, user: &str, password: &str) -> Client {
-    let mut client = server.connect();
-    client.order(&format!("AUTH {user} {password}"));
-    client
 }
 
 /// Sorts the rules about commands. Redis up to 7.0 makes them from a hash table, so they have no order.
@@ -78,15 +72,14 @@ const RULES: &[&str] = &[
 fn users_are_told_as_redis_tells_them() {
     let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
     let ours = Server::start(&[]);
-    let mut ours = ours.connect();
-    let mut theirs = theirs.connect();
+    let mut clients = [ours.connect(), theirs.connect()];
     for rules in RULES {
-        for client in [&mut ours, &mut theirs] {
+        for client in &mut clients {
             assert_eq!(client.ask("ACL SETUSER u reset; ACL DELUSER u"), "OK; 1");
             assert_eq!(shown(&call(client, format!("ACL SETUSER u {rules}").trim_end())), "OK", "{rules}");
         }
         for question in ["ACL GETUSER u", "ACL LIST", "ACL USERS"] {
-            let [our, their] = [&mut ours, &mut theirs].map(|client| unordered(&client.ask(question)));
+            let [our, their] = clients.each_mut().map(|client| unordered(&client.ask(question)));
             assert_eq!(our, their, "{question} after {rules}");
         }
     }
@@ -96,8 +89,7 @@ fn users_are_told_as_redis_tells_them() {
 fn wrong_rules_are_refused_in_redis_words() {
     let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
     let ours = Server::start(&[]);
-    let mut ours = ours.connect();
-    let mut theirs = theirs.connect();
+    let mut clients = [ours.connect(), theirs.connect()];
     for request in [
         "ACL SETUSER u +nosuch",
         "ACL SETUSER u on +@nosuch",
@@ -156,7 +148,7 @@ fn wrong_rules_are_refused_in_redis_words() {
         "HELLO 2 AUTH nobody x",
         "CLIENT KILL USER nobody",
     ] {
-        let [our, their] = [&mut ours, &mut theirs].map(|client| call(client, request));
+        let [our, their] = clients.each_mut().map(|client| call(client, request));
         assert_eq!(our, their, "{request}");
     }
 }
@@ -172,25 +164,14 @@ fn categories_have_the_commands_that_they_have_in_redis() {
     // Quorate lacks this type.
     their_categories.retain(|name| name != "array");
     assert_eq!(categories, their_categories);
-    let all = |server: &Server| -> BTreeMap<String, BTreeSet<String>> {
-        let of = |name: &String| (name.clone(), BTreeSet::from_iter(list(server, &format!("ACL CAT {name}"))));
-        categories.iter().map(of).collect()
-    };
-    let our = all(&ours);
-    let their = all(&theirs);
-    let known =
-        |told: &BTreeMap<String, BTreeSet<String>>| -> BTreeSet<String> { told.values().flatten().cloned().collect() };
-    let mut both: BTreeSet<String> = known(&our).intersection(&known(&their)).cloned().collect();
+    let members = |server, name| BTreeSet::from_iter(list(server, &format!("ACL CAT {name}")));
+    let known = |server| BTreeSet::from_iter(categories.iter().flat_map(|name| members(server, name)));
+    let mut both = &known(&ours) & &known(&theirs);
     // These keep their released categories, on which existing rules rely.
-    for name in ["wait", "waitaof", "pubsub|help", "cluster|count-failure-reports"] {
-        both.remove(name);
-    }
+    both.retain(|name| !["wait", "waitaof", "pubsub|help", "cluster|count-failure-reports"].contains(&&**name));
     assert!(both.len() > 350, "both servers have only {} commands in common", both.len());
     for category in &categories {
-        let shared = |told: &BTreeMap<String, BTreeSet<String>>| -> BTreeSet<String> {
-            told[category].intersection(&both).cloned().collect()
-        };
-        assert_eq!(shared(&our), shared(&their), "@{category}");
+        assert_eq!(&members(&ours, category) & &both, &members(&theirs, category) & &both, "@{category}");
     }
 }
 
@@ -198,7 +179,7 @@ fn categories_have_the_commands_that_they_have_in_redis() {
 fn what_is_denied_is_denied_wherever_it_is_asked() {
     let server = Server::start(&[]);
     server.order("ACL SETUSER u on >p ~a* %R~r* &c +get +set +eval +multi +exec +publish +subscribe +mget +ping");
-    let mut client = logged_in(&server, "u", "p");
+    let mut client = server.log_in("u p");
     client.converse(&[
         ("DEL a", "NOPERM User u has no permissions to run the 'del' command"),
         ("CONFIG GET port", "NOPERM User u has no permissions to run the 'config|get' command"),
@@ -219,10 +200,8 @@ fn what_is_denied_is_denied_wherever_it_is_asked() {
     ]);
     server.order("ACL SETUSER u -set");
     let told = client.ask("EXEC");
-    assert!(
-        told.contains("no longer allowed for the following reason: no permission to execute the command"),
-        "{told}"
-    );
+    let reason = "no longer allowed for the following reason: no permission to execute the command";
+    assert!(told.contains(reason), "{told}");
     assert_eq!(server.ask("GET a"), "1");
     let log = server.ask("ACL LOG 1");
     assert!(log.contains("reason command context multi object set username u"), "{log}");
@@ -234,7 +213,7 @@ fn whoever_waits_or_listens_loses_it_with_the_right_to() {
     let server = Server::start(&[]);
     server.order("ACL SETUSER u on nopass ~* &c +@all");
     let block = |request: &str| {
-        let mut waiter = logged_in(&server, "u", "x");
+        let mut waiter = server.log_in("u x");
         waiter.send(request);
         server.await_info("blocked_clients", "1");
         waiter
@@ -247,7 +226,7 @@ fn whoever_waits_or_listens_loses_it_with_the_right_to() {
     assert!(log.contains("reason command context toplevel object blpop username u"), "{log}");
     assert!(log.contains("cmd=blpop user=u"), "{log}");
 
-    let mut listener = logged_in(&server, "u", "x");
+    let mut listener = server.log_in("u x");
     assert_eq!(listener.ask("SUBSCRIBE c"), "[subscribe c 1]");
     server.ask("ACL SETUSER u &d; PUBLISH c still");
     assert_eq!(listener.hear(), "[message c still]");
@@ -278,7 +257,7 @@ fn users_outlive_a_restart_in_either_file() {
     server.configure("aclfile users.acl");
     server.restart();
     assert_eq!(server.ask("FLUSHALL"), denied);
-    let mut client = logged_in(&server, "u", "p");
+    let mut client = server.log_in("u p");
     server.order("ACL SETUSER u +ping");
     assert_eq!(client.ask("PING"), "PONG");
     server.order("ACL SAVE; CONFIG REWRITE");
@@ -449,7 +428,7 @@ fn redis_cli_logs_in_as_a_user() {
 
 #[test]
 fn a_rewrite_keeps_a_user_that_awaits_a_restart() {
-    let mut server = Server::configured(quorate_interop::Make::Ours, "user gone on nopass +ping");
+    let mut server = Server::configured(Ours, "user gone on nopass +ping");
     server.configure("user app on >secret +ping");
     assert_eq!(server.ask("ACL DELUSER gone; CONFIG REWRITE; CONFIG REWRITE"), "1; OK; OK");
     server.restart();

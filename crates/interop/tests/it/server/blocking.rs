@@ -157,16 +157,13 @@ fn a_replica_serves_its_blocked_readers_after_each_kind_of_write() {
     replica.await_link();
     let mut watcher = replica.connect();
     for requests in [
-        &["MULTI", "XADD stream * field value", "PUBLISH channel message", "EXEC"][..],
-        &["SELECT 1", "XADD stream 99999999999999 field value", "SWAPDB 0 1"],
-        &["FLUSHALL", "XADD stream 999999999999999 field value"],
+        "MULTI; XADD stream * field value; PUBLISH channel message; EXEC",
+        "SELECT 1; XADD stream 99999999999999 field value; SWAPDB 0 1",
+        "FLUSHALL; XADD stream 999999999999999 field value",
     ] {
         let mut reader = replica.connect();
         block(&mut reader, "XREAD BLOCK 0 STREAMS stream $", &mut watcher);
-        let mut writer = primary.connect();
-        for request in requests {
-            writer.ask(request);
-        }
+        primary.connect().fill(1, requests.split("; ").map(str::to_owned));
         assert!(reader.hear().contains("value"), "{requests:?}");
         assert_eq!(watcher.ask("CLIENT SETNAME watcher"), "OK");
     }

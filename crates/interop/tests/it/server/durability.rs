@@ -3,6 +3,7 @@
 //!
 //! `QUORATE_KILLS` is the number of kills (default: 4). `QUORATE_SEED` determines when they happen.
 
+use std::ops::RangeInclusive;
 use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -11,27 +12,24 @@ use quorate_client::{Client, Reply};
 use quorate_interop::{Make, Ran, Server, Talk, Traffic, await_data, await_that, dataset, quorate, setting};
 use quorate_stdx::Rng;
 
+use super::scripts::begin_script;
+
 const WRITERS: usize = 4;
 const ALWAYS: &str = "appendonly yes\nappendfsync always";
 
-struct Told {
-    acknowledged: u64,
-    sent: u64,
-}
-
-fn write(mut client: Client, writer: usize, from: u64, traffic: &Traffic) -> Told {
-    let mut told = Told { acknowledged: from, sent: from };
+/// Counts on from `acknowledged` until the server ends. Returns the counts that it may have afterwards.
+fn write(client: &mut Client, writer: usize, mut acknowledged: u64, traffic: &Traffic) -> RangeInclusive<u64> {
     while traffic.goes_on() {
-        told.sent += 1;
-        let requests = format!("MULTI\r\nINCR counter:{writer}\r\nRPUSH list:{writer} {}\r\nEXEC\r\n", told.sent);
-        client.push_bytes(requests.as_bytes());
+        let sent = acknowledged + 1;
+        client
+            .push_bytes(format!("MULTI\r\nINCR counter:{writer}\r\nRPUSH list:{writer} {sent}\r\nEXEC\r\n").as_bytes());
         let replies = client.flush().and_then(|()| (0..4).map(|_| client.receive()).collect::<Result<Vec<_>, _>>());
-        let Ok(replies) = replies else { return told };
+        let Ok(replies) = replies else { return acknowledged..=sent };
         assert!(matches!(replies[3], Reply::Array(_)), "the transaction was answered by {replies:?}");
-        told.acknowledged = told.sent;
+        acknowledged = sent;
         traffic.step();
     }
-    told
+    acknowledged..=acknowledged
 }
 
 fn nothing_is_lost_with(lines: &str) {
@@ -40,9 +38,8 @@ fn nothing_is_lost_with(lines: &str) {
     let mut server = Server::configured(Make::Ours, lines);
     let mut counts = [0; WRITERS];
     for round in 0..kills {
-        let clients = Mutex::new(Vec::from_iter((0..WRITERS).map(|_| server.connect())));
-        let next_client = || clients.lock().unwrap().pop().unwrap();
-        let writer = |writer: usize, traffic: &Traffic| write(next_client(), writer, counts[writer], traffic);
+        let clients = [(); WRITERS].map(|()| Mutex::new(server.connect()));
+        let writer = |at: usize, traffic: &Traffic| write(&mut clients[at].lock().unwrap(), at, counts[at], traffic);
         let told = Traffic::during(WRITERS, writer, |traffic| {
             for _ in 0..=rng.below(4) {
                 // The server refuses this while another rewrite runs.
@@ -51,12 +48,9 @@ fn nothing_is_lost_with(lines: &str) {
             }
             server.restart();
         });
-        for (writer, Told { acknowledged, sent }) in told.into_iter().enumerate() {
+        for (writer, possible) in told.into_iter().enumerate() {
             let count = server.ask(&format!("GET counter:{writer}")).replace("nil", "0").parse().unwrap();
-            assert!(
-                (acknowledged..=sent).contains(&count),
-                "round {round}: writer {writer}: {acknowledged} acknowledged, {sent} sent, {count} on the server"
-            );
+            assert!(possible.contains(&count), "round {round}: writer {writer} has {count} instead of {possible:?}");
             let length = server.ask(&format!("LLEN list:{writer}"));
             assert_eq!(count.to_string(), length, "round {round}: a transaction is incomplete");
             counts[writer] = count;
@@ -91,12 +85,9 @@ fn a_long_log_loads_to_the_same_data() {
     let mut server =
         Server::configured(Make::Ours, "appendonly yes\nauto-aof-rewrite-percentage 0\nenable-debug-command yes");
     let mut client = server.connect();
-    for round in 0..100 {
-        let mut requests = String::new();
-        for number in 0..600 {
-            requests += &draw_ordered_request(&mut rng, round * 600 + number);
-            requests += "\r\n";
-        }
+    for round in 0..100_u64 {
+        let draw = |number: u64| draw_ordered_request(&mut rng, round * 600 + number) + "\r\n";
+        let requests = String::from_iter((0..600).map(draw));
         client.push_bytes(requests.as_bytes());
         client.flush().unwrap();
         for _ in requests.lines() {
@@ -233,20 +224,15 @@ fn a_signal_to_stop_lets_a_script_finish() {
 #[test]
 fn a_script_that_a_shutdown_stops_leaves_none_of_its_writes() {
     let script = "redis.call('INCR', 'count'); redis.call('SET', 'half', 1); while true do end";
-    let declared = ["EVAL", script, "2", "count", "half"];
-    let undeclared = ["EVAL", script, "0"];
-    let transaction: [&[&str]; 4] = [&["MULTI"], &["INCR", "count"], &declared, &["EXEC"]];
-    for requests in [&[&declared[..]][..], &[&undeclared[..]], &transaction] {
+    let declared = format!("EVAL \"{script}\" 2 count half");
+    let undeclared = format!("EVAL \"{script}\" 0");
+    for requests in [&declared, &undeclared, &format!("MULTI\r\nINCR count\r\n{declared}\r\nEXEC")] {
         for is_signal in [false, true] {
             let lines = "appendonly yes\nsave \"\"\nbusy-reply-threshold 10\nshutdown-timeout 1";
             let mut server = Server::configured(Make::Ours, lines);
             let replica = server.replica("");
-            let mut client = server.connect();
-            assert_eq!(client.ask("SET count 7; WAIT 1 0"), "OK; 1");
-            for request in requests {
-                client.push(request);
-            }
-            client.flush().unwrap();
+            assert_eq!(server.ask("SET count 7; WAIT 1 0"), "OK; 1");
+            let _client = server.saying(requests);
             server.await_log("Slow script detected");
             let refusal = server.call(&["SHUTDOWN", "NOSAVE", "PLEASE"]);
             assert!(matches!(refusal, Some(Reply::Error(_))), "{refusal:?}");
@@ -271,8 +257,7 @@ fn a_shutdown_that_waits_for_a_replica_and_a_script_still_accepts_clients() {
     assert_eq!(client.call(&["WAIT", "1", "0"]).unwrap(), Reply::Int(1));
     replica.signal("-STOP");
     client.call(&["SET", "count", "7"]).unwrap();
-    client.push(&["EVAL", "redis.call('INCR', KEYS[1]); while true do end", "1", "count"]);
-    client.flush().unwrap();
+    begin_script(&mut client, "redis.call('INCR', KEYS[1]); while true do end", &["count"]);
     server.await_log("Slow script detected");
     server.signal("-TERM");
     server.await_log("User requested shutdown");

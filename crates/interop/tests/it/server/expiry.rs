@@ -1,8 +1,8 @@
 //! Tests who removes keys, and by which clock: the log gives the same data at any time, only the owner of a slot removes its keys, and
 //! one wrong clock removes none.
 
-use quorate_interop::cluster::{EVEN, slot};
-use quorate_interop::{Hosts, Make, Server, Talk, await_that, cluster, setting, tool};
+use quorate_interop::cluster::{EVEN, join, lone, slot};
+use quorate_interop::{Hosts, Make, Server, Talk, await_that, setting, tool};
 
 const DAY: i64 = 86_400_000;
 
@@ -12,9 +12,7 @@ fn set_clock(server: &Server, offset: i64) {
 
 #[test]
 fn the_log_gives_the_same_data_at_any_time() {
-    let first = setting("QUORATE_SEED", 0);
-    let seeds = first..first + setting("QUORATE_REPLAYS", 6);
-    for seed in seeds {
+    for seed in (setting("QUORATE_SEED", 0)..).take(setting("QUORATE_REPLAYS", 6) as usize) {
         quorate_interop::differential::compare_replays(12, seed);
     }
 }
@@ -145,10 +143,8 @@ fn a_new_replica_takes_the_steady_time_of_its_primary() {
 
 #[test]
 fn a_cluster_outvotes_the_clock_of_a_primary_without_replicas() {
-    let node = |offset: i64| {
-        cluster::start(Make::Ours, &["--cluster-node-timeout", "5000", "--wall-clock-offset", &offset.to_string()])
-    };
-    let nodes = cluster::join([-DAY, 0, 0].into_iter().filter_map(node).collect(), &EVEN);
+    let node = |offset: i64| lone(&["--cluster-node-timeout", "5000", "--wall-clock-offset", &offset.to_string()]);
+    let nodes = join([-DAY, 0, 0].map(node).into(), &EVEN);
     await_that("the first node knows its skew", || nodes[0].info("clock_skew_ms").starts_with("-86"));
     assert_eq!(nodes[0].ask(KEYS), "OK; 1");
     set_clock(&nodes[0], DAY);

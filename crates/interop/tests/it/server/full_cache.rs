@@ -19,16 +19,16 @@ fn write(cache: &Hosts, numbers: Range<u64>, name: usize, value: usize) {
 }
 
 /// Fills the cache, and returns the number of its keys.
-fn fill(cache: &Hosts, name: usize, value: usize) -> u64 {
+fn fill(cache: &Hosts, name: usize, value: usize) -> usize {
     write(cache, 0..LIMIT / (name + value) as u64, name, value);
     await_that("the cache is at its limit", || {
         cache.figure(0, "used_memory") < LIMIT + (1 << 20) + cache.figure(0, "mem_not_counted_for_evict")
     });
-    cache.node(0).ask("DBSIZE").parse().unwrap()
+    cache[0].key_count()
 }
 
-fn assert_keeps(cache: &Hosts, keys: u64) {
-    let left: u64 = cache.node(0).ask("DBSIZE").parse().unwrap();
+fn assert_keeps(cache: &Hosts, keys: usize) {
+    let left = cache[0].key_count();
     assert!(left * 10 >= keys * 9, "{left} of {keys} keys are left");
 }
 
@@ -53,7 +53,7 @@ fn a_replica_that_stalls_in_its_full_sync_and_then_leaves_costs_no_keys() {
 #[test]
 fn a_backlog_as_large_as_the_limit_leaves_most_keys() {
     let cache = Hosts::replicated(1, &options("--repl-backlog-size 32mb"));
-    assert!(fill(&cache, 8, 10_000) > LIMIT / 10_000 / 2);
+    assert!(fill(&cache, 8, 10_000) as u64 > LIMIT / 10_000 / 2);
 }
 
 #[test]

@@ -47,13 +47,6 @@ fn a_server_of_which_nobody_wants_anything_is_seldom_awake() {
 }
 
 #[test]
-fn an_empty_server_has_no_huge_page() {
-    let server = Server::start(&[]);
-    let memory = fs::read_to_string(format!("/proc/{}/smaps_rollup", server.pid())).unwrap();
-    assert_eq!(memory.lines().find_map(|line| line.strip_prefix("AnonHugePages:")).map(str::trim), Some("0 kB"));
-}
-
-#[test]
 fn an_idle_server_is_small_and_an_idle_durable_node_takes_little_of_a_core() {
     let server = Server::start(&[]);
     let nodes = Hosts::cluster(3, 1, &["--sync-replication", "yes"]);

@@ -5,19 +5,9 @@ use std::io::Read;
 use quorate_client::Client;
 use quorate_interop::{Hosts, Server, Talk, await_that};
 
-const ONE_SECOND: [&str; 2] = ["--timeout", "1"];
-
-/// Returns when a client that connects now has been closed as idle.
-fn outlast_the_timeout(server: &Server) {
-    assert_eq!(server.connect().hear(), "closed");
-}
-
 #[test]
 fn a_worker_that_has_been_blocked_for_longer_gets_its_job() {
-    let nodes = Hosts::replicated(
-        2,
-        &[&ONE_SECOND[..], &["--sync-replication", "yes", "--enable-debug-command", "yes"]].concat(),
-    );
+    let nodes = Hosts::replicated(2, &["--timeout", "1", "--sync-replication", "yes", "--enable-debug-command", "yes"]);
     nodes.connect(1).order("SET ready 1");
     let connect = |number| if number % 2 == 0 { nodes.node(0).connect() } else { nodes.connect(1) };
     let mut workers: Vec<Client> = (0..6).map(connect).collect();
@@ -25,7 +15,7 @@ fn a_worker_that_has_been_blocked_for_longer_gets_its_job() {
         worker.send(&format!("BLPOP jobs{number} 0"));
     }
     await_that("all workers are blocked", || nodes.figure(0, "blocked_clients") == 6);
-    outlast_the_timeout(nodes.node(0));
+    assert_eq!(nodes[0].connect().hear(), "closed", "a client that connects later is closed as idle");
     for (number, worker) in workers.iter_mut().enumerate() {
         // A sweep is due between this push and the worker's reply.
         let mut producer = nodes.node(0).connect();
@@ -40,7 +30,7 @@ fn a_worker_that_has_been_blocked_for_longer_gets_its_job() {
 #[test]
 fn a_client_that_reads_a_long_reply_slowly_is_not_idle() {
     const LEN: usize = 64 << 20;
-    let server = Server::start(&ONE_SECOND);
+    let server = Server::start(&["--timeout", "1"]);
     assert_eq!(server.connect().ask(&format!("SETRANGE long {} x", LEN - 1)), LEN.to_string());
     let mut reader = server.saying("GET long");
     let mut other = server.connect();

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Record, Server, linearize, setting};
+use quorate_interop::{Record, Server, linearize, setting, side_by_side};
 use quorate_stdx::Rng;
 
 const CONNECTIONS: u64 = 8;
@@ -191,10 +191,10 @@ fn operate(client: &mut Client, group: u64, rng: &mut Rng) -> std::io::Result<Op
     }
 }
 
-fn record(server: &Server, seed: u64) -> Vec<Vec<Record<Operation>>> {
+fn record(server: &Server, seed: u64) -> [Vec<Record<Operation>>; GROUPS as usize] {
     let clock = AtomicU64::new(0);
-    let histories: Vec<Mutex<Vec<Record<Operation>>>> = (0..GROUPS).map(|_| Mutex::default()).collect();
-    let connection = &|number: u64| {
+    let histories = [(); GROUPS as usize].map(|()| Mutex::new(Vec::new()));
+    side_by_side(0..CONNECTIONS, |number| {
         let mut rng = Rng::new(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let mut client = server.connect();
         for _ in 0..ROUNDS {
@@ -204,13 +204,8 @@ fn record(server: &Server, seed: u64) -> Vec<Vec<Record<Operation>>> {
             let returned = clock.fetch_add(1, Ordering::SeqCst);
             histories[group as usize].lock().unwrap().push(Record { called, returned, operation });
         }
-    };
-    std::thread::scope(|scope| {
-        for number in 0..CONNECTIONS {
-            scope.spawn(move || connection(number));
-        }
     });
-    histories.into_iter().map(|history| history.into_inner().unwrap()).collect()
+    histories.map(|history| history.into_inner().unwrap())
 }
 
 #[test]
@@ -229,16 +224,10 @@ fn what_many_connections_see_could_have_happened_one_after_the_other() {
 
 fn explain(history: &[Record<Operation>], longest: &[usize]) {
     let state = longest.iter().map(|index| &history[*index].operation).try_fold(State::default(), State::step);
-    let show = |index: &usize| println!("  {:?}", history[*index]);
     println!("{} of {} operations have a valid order; then the state is {state:?}", longest.len(), history.len());
-    println!("the last of them:");
-    for index in &longest[longest.len().saturating_sub(5)..] {
-        show(index);
-    }
+    let show = |indexes: &[usize]| String::from_iter(indexes.iter().map(|index| format!("\n  {:?}", history[*index])));
+    println!("the last of them:{}", show(&longest[longest.len().saturating_sub(5)..]));
     let mut rest: Vec<usize> = (0..history.len()).filter(|index| !longest.contains(index)).collect();
     rest.sort_by_key(|&index| history[index].returned);
-    println!("candidates for the next one:");
-    for index in rest.iter().take(8) {
-        show(index);
-    }
+    println!("candidates for the next one:{}", show(&rest[..rest.len().min(8)]));
 }

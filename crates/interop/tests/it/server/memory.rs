@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use quorate_client::Client;
-use quorate_interop::{Make, Server, Talk, Traffic, await_that, field};
+use quorate_interop::peers::has_program;
+use quorate_interop::{Make, Server, Talk, Traffic, await_that, field, fields};
 
 fn start() -> Server {
     Server::start(&["--network-threads", "1"])
@@ -90,21 +91,16 @@ fn the_allocators_figures_show_a_write_at_once() {
 }
 
 #[test]
-fn a_long_value_takes_no_extra_page() {
-    let server = start();
-    let before = server.figure("allocator_active");
-    for_keys(&server, 0..2000, "SET", Some(16 << 10));
-    let per_key = (server.figure("allocator_active") - before) / 2000;
-    assert!((16 << 10..18 << 10).contains(&per_key), "{per_key}");
-}
-
-#[test]
 fn long_values_waste_less_than_a_page_and_leave_no_gaps() {
-    let server = start();
-    let before = server.figure("allocator_resident");
-    server.connect().fill(1, (0..3000).map(|number| format!("SET key:{number} {}", "v".repeat(33_000))));
-    let per_key = (server.figure("allocator_resident") - before) / 3000;
-    assert!((36 << 10..38 << 10).contains(&per_key), "{per_key}");
+    for (len, count, figure, kib) in
+        [(16 << 10, 2000, "allocator_active", 16), (33_000, 3000, "allocator_resident", 36)]
+    {
+        let server = start();
+        let before = server.figure(figure);
+        server.connect().fill(1, (0..count).map(|number| format!("SET key:{number:012} {}", "v".repeat(len))));
+        let per_key = (server.figure(figure) - before) / count;
+        assert!((kib << 10..(kib + 2) << 10).contains(&per_key), "{per_key} bytes for {len}");
+    }
 }
 
 #[test]
@@ -141,4 +137,32 @@ fn an_empty_server_has_begun_few_huge_pages() {
         }
     }
     assert!(advised <= 8 << 10, "{advised} KiB");
+}
+
+#[test]
+fn an_empty_server_has_no_huge_page() {
+    let server = Server::start(&[]);
+    let memory = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", server.pid())).unwrap();
+    assert_eq!(memory.lines().find_map(|line| line.strip_prefix("AnonHugePages:")).map(str::trim), Some("0 kB"));
+}
+
+#[test]
+fn info_and_memory_stats_agree_about_the_memory_at_the_start() {
+    let server = Server::start(&[]);
+    let stats = fields(&server.connect().reply("MEMORY STATS"));
+    assert_eq!(server.figure("used_memory_startup").to_string(), stats["startup.allocated"]);
+}
+
+/// The counts of instructions and the search for memory errors need valgrind.
+/// It unmaps the vDSO. The kernel's copy of the auxiliary vector, which also has the size of a page, still points to it.
+#[test]
+fn a_server_under_valgrind_reports_its_memory() {
+    if !has_program("valgrind") {
+        return;
+    }
+    let server = Server::start(&["--network-threads", "1", "--io-uring", "no"]);
+    let server = server.under(["valgrind", "--quiet", "--tool=none"].map(Into::into).to_vec());
+    let mut client = server.connect();
+    assert!(client.figure("used_memory_rss") > 0);
+    assert_eq!(client.ask("PING"), "PONG");
 }

@@ -214,20 +214,14 @@ fn the_limit_holds_over_shards() {
 fn the_limit_holds_for_a_pipeline_a_blocked_client_and_a_subscriber() {
     let server = Server::start(&["--client-output-buffer-limit", "normal 20mb 0 0 pubsub 20mb 0 0"]);
     holds_the_limits(server.address(), &[&server], &["GET+{b}text;*15000 PING"]);
+    let subscribe = (0..15000).fold("PSUBSCRIBE".to_owned(), |line, at| format!("{line} [c{at}]"));
     let waiting = [
-        ("XREAD BLOCK 0 STREAMS new*15000 $*15000".to_owned(), "blocked_clients:1", "XADD new * f E0"),
-        (
-            (0..15000).fold("PSUBSCRIBE".to_owned(), |line, at| format!("{line} [c{at}]")),
-            "pubsub_patterns:15000",
-            "PUBLISH c E0",
-        ),
+        ("XREAD BLOCK 0 STREAMS new*15000 $*15000", "blocked_clients:1", "XADD new * f E0"),
+        (&subscribe, "pubsub_patterns:15000", "PUBLISH c E0"),
     ];
     for (first, state, second) in waiting {
-        let mut waiter = server.connect();
-        let mut other = server.connect();
-        waiter.push(&requests(&first)[0]);
-        waiter.flush().unwrap();
-        await_that("the client waits", || other.ask("INFO").contains(state));
+        let mut waiter = server.begin(&requests(first)[0].join(" "));
+        await_that("the client waits", || server.ask("INFO").contains(state));
         assert!(last_reply(server.address(), second).is_some());
         assert!((0..15_500).any(|_| waiter.hear() == "closed"), "{second}");
         assert!(server.peak_memory() < PEAK, "{second}: {} bytes", server.peak_memory());
@@ -246,12 +240,8 @@ fn a_transaction_runs_to_its_end_and_a_script_may_read_more_than_it_returns() {
 #[test]
 fn a_replica_that_reads_nothing_is_closed_before_the_memory_runs_out() {
     let value = "x".repeat(100_000);
-    let write = |server: &Server, count: usize| {
-        let mut client = server.connect();
-        for number in 0..count {
-            client.order(&format!("SET {} {value}", number % 300));
-        }
-    };
+    let write =
+        |server: &Server, count| server.connect().fill(1, (0..count).map(|at| format!("SET {} {value}", at % 300)));
     for is_synced in [true, false] {
         let server =
             Server::start(&["--memory-limit", "64mb", "--repl-diskless-sync-delay", "0", "--rdbcompression", "no"]);

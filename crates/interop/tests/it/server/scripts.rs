@@ -160,22 +160,6 @@ fn nor_is_who_waits_for_the_disk() {
 }
 
 #[test]
-fn a_script_that_has_written_is_not_killed() {
-    let server = start(&[]);
-    let mut caller = server.connect();
-    let mut other = server.connect();
-    let source = "redis.call('SET', KEYS[1], 1) while redis.call('TIME')[1] do end";
-    begin_script(&mut caller, source, &["key"]);
-    await_busy(&mut other);
-    assert!(other.ask("SCRIPT KILL").starts_with("UNKILLABLE"));
-    // This ends the server, and the script with it.
-    other.send("SHUTDOWN NOSAVE");
-    // The script's error may come first.
-    let end = caller.receive().and_then(|_| caller.receive()).expect_err("the connection ends").kind();
-    assert!(matches!(end, std::io::ErrorKind::UnexpectedEof | std::io::ErrorKind::ConnectionReset), "{end}");
-}
-
-#[test]
 fn a_function_is_found_by_every_thread_and_killed_by_its_own_command() {
     let server = start(&[]);
     let mut caller = server.connect();

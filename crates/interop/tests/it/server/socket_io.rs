@@ -35,6 +35,16 @@ fn set(server: &Server, value: &[u8]) {
     assert_eq!(server.connect().call(&[b"SET", &b"key"[..], value]).unwrap(), Reply::Simple(b"OK".to_vec()));
 }
 
+const GET: &[u8] = b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n";
+
+/// A server whose key has a text of this length, the text, and a connection.
+fn holding(len: usize, lines: &str) -> (Server, Vec<u8>, Wire) {
+    let server = server(lines);
+    let reader = connect(&server);
+    set(&server, &text(0, len));
+    (server, text(0, len), reader)
+}
+
 #[test]
 fn clients_that_send_at_the_same_time_get_their_own_replies() {
     for uses_ring in [true, false] {
@@ -92,8 +102,7 @@ fn a_long_string_keeps_its_place_among_the_replies_and_its_content() {
         let mut reader = connect(&server);
         set(&server, &value);
         let before = server.figure("total_net_output_bytes");
-        let get = request(&[b"GET", b"key"]);
-        reader.send([&get[..], b"PING\r\n", &get, &request(&[b"INCR", len.to_string().as_bytes()])].concat());
+        reader.send([GET, b"PING\r\n", GET, &request(&[b"INCR", len.to_string().as_bytes()])].concat());
         await_that("the requests have run", || server.call(&["EXISTS", &len.to_string()]) == Some(Reply::Int(1)));
         set(&server, &text(1, len));
         reader.expect([&bulk(&value)[..], b"+PONG\r\n", &bulk(&value), b":1\r\n"].concat());
@@ -106,12 +115,11 @@ fn readers_of_one_turn_get_a_long_string_as_it_was_and_need_no_buffer_for_it() {
     for (lines, len) in [("", 40_000), ("io-uring no", 40_000), ("", 9_000_000), ("io-uring no", 9_000_000)] {
         let server = server(lines);
         let value = text(0, len);
-        let get = request(&[b"GET", b"key"]);
         let mut clients = [(); 4].map(|()| connect(&server));
         set(&server, &value);
-        let change = [get.clone(), request(&[b"SETRANGE", b"key", b"0", b"!"]), get.clone()].concat();
+        let change = [GET, &request(&[b"SETRANGE", b"key", b"0", b"!"]), GET].concat();
         server.signal("-STOP");
-        for (stream, requests) in clients.iter_mut().zip([&get, &get, &get, &change]) {
+        for (stream, requests) in clients.iter_mut().zip([GET, GET, GET, &change]) {
             stream.send(requests);
         }
         clients[1].close_side();
@@ -133,29 +141,23 @@ fn readers_of_one_turn_get_a_long_string_as_it_was_and_need_no_buffer_for_it() {
 
 #[test]
 fn a_long_string_is_whole_when_a_script_becomes_busy_in_its_turn() {
-    let server = server("busy-reply-threshold 1");
-    let value = text(0, 40_000);
-    let mut reader = connect(&server);
+    let (server, value, mut reader) = holding(40_000, "busy-reply-threshold 1");
     let mut scripter = connect(&server);
-    set(&server, &value);
     server.signal("-STOP");
-    reader.send(request(&[b"GET", b"key"]));
+    reader.send(GET);
     scripter.send(request(&[b"EVAL", b"while true do end", b"0"]));
     server.signal("-CONT");
     reader.expect(bulk(&value));
-    reader.send(request(&[b"GET", b"key"]));
+    reader.send(GET);
     reader.expect(b"-BUSY");
 }
 
 #[test]
 fn earlier_replies_go_on_flowing_while_a_script_is_busy() {
-    let server = server("busy-reply-threshold 1");
-    let value = text(0, 20_000_000);
-    let mut scripter = connect(&server);
+    let (server, value, mut scripter) = holding(20_000_000, "busy-reply-threshold 1");
     let mut readers = [(); 3].map(|()| connect(&server));
-    set(&server, &value);
     for (reader, behind) in readers.iter_mut().zip(["", "BLPOP none 0\r\n", "QUIT\r\n"]) {
-        reader.send([&request(&[b"GET", b"key"]), behind.as_bytes()].concat());
+        reader.send([GET, behind.as_bytes()].concat());
         reader.0.peek(&mut [0]).unwrap();
     }
     scripter.send(request(&[b"EVAL", b"while true do end", b"0"]));
@@ -167,35 +169,27 @@ fn earlier_replies_go_on_flowing_while_a_script_is_busy() {
 
 #[test]
 fn a_long_string_comes_before_the_stream_of_a_new_replica() {
-    let server = server("");
-    let value = text(0, 40_000);
-    let mut reader = connect(&server);
-    set(&server, &value);
-    reader.send([&request(&[b"GET", b"key"])[..], b"PSYNC ? -1\r\n"].concat());
+    let (_server, value, mut reader) = holding(40_000, "");
+    reader.send([GET, b"PSYNC ? -1\r\n"].concat());
     reader.expect(bulk(&value));
 }
 
 #[test]
 fn a_long_string_above_the_limit_of_the_output_closes_its_client() {
-    let server = server("client-output-buffer-limit normal 30000 0 0");
-    let mut reader = connect(&server);
-    set(&server, &text(0, 40_000));
-    reader.send(request(&[b"GET", b"key"]));
+    let (_server, _, mut reader) = holding(40_000, "client-output-buffer-limit normal 30000 0 0");
+    reader.send(GET);
     assert_eq!(reader.rest(), "");
 }
 
 #[test]
 fn a_long_string_is_in_the_append_only_file_before_a_client_sees_it() {
-    let server = server("appendonly yes");
-    let value = text(0, 20_000);
-    let mut reader = connect(&server);
-    set(&server, &value);
+    let (server, value, mut reader) = holding(20_000, "appendonly yes");
     let mut writer = connect(&server);
     assert!(server.call(&["DEBUG", "AOF-FLUSH-SLEEP", "300000"]).is_some());
     // Both requests run in one turn.
     server.signal("-STOP");
     writer.send(request(&[b"APPEND", b"key", b"the new end"]));
-    reader.send(request(&[b"GET", b"key"]));
+    reader.send(GET);
     server.signal("-CONT");
     reader.expect(bulk(&[&value[..], b"the new end"].concat()));
     let files = std::fs::read_dir(server.file().with_file_name("appendonlydir")).unwrap();

@@ -34,10 +34,8 @@ fn the_configuration_the_users_the_nodes_and_the_manifest_are_read_in_every_form
         for file in ["nodes.conf", "appendonlydir/appendonly.aof.manifest"] {
             save(file, &server.read(file));
         }
-        save(
-            "main.conf",
-            &format!("# don't edit\ninclude {0}/part.conf\naclfile {0}/users.acl\n", directory.display()),
-        );
+        let place = directory.display();
+        save("main.conf", &format!("# don't edit\ninclude {place}/part.conf\naclfile {place}/users.acl\n"));
         save("part.conf", "# the limit\nmaxmemory 64mb\n");
         save("users.acl", "# ours\nuser alice on >secret ~* +@all\nUSER\tbob  on nopass\n");
         server.kill_and_start(&[binary(), "server".into(), directory.join("main.conf").into()], &options);
@@ -46,19 +44,15 @@ fn the_configuration_the_users_the_nodes_and_the_manifest_are_read_in_every_form
         let memory = client.ask("INFO memory");
         assert!(memory.contains("maxmemory:67108864") && memory.contains("number_of_libraries:1"), "{name}: {memory}");
         client.order("AUTH alice secret; CONFIG REWRITE; AUTH bob any");
-        assert!(
-            fs::read_to_string(directory.join("main.conf")).unwrap().starts_with("# don't edit\ninclude "),
-            "{name}"
-        );
+        assert!(server.read("main.conf").starts_with("# don't edit\ninclude "), "{name}");
     }
 }
 
 /// Starts a server that must fail, and returns its output. Its address space is limited, in case it reads without an end.
 fn refusal(directory: &Path, options: &str) -> String {
-    let script = format!(
-        "ulimit -v 4000000; exec timeout 60 \"$0\" server {options} --port {} --bind 127.0.0.1 2>&1",
-        free_port()
-    );
+    let port = free_port();
+    let script =
+        format!("ulimit -v 4000000; exec timeout 60 \"$0\" server {options} --port {port} --bind 127.0.0.1 2>&1");
     let server = Ran::of(Command::new("sh").arg("-c").arg(script).arg(binary()).current_dir(directory));
     server.require(1, "");
     server.out
