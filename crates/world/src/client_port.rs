@@ -168,7 +168,11 @@ impl Store {
         }
         self.repair();
         self.work(10 * MS, RUSH)?;
-        let ending = self.await_ok(Store::check_rest);
+        let mut ending = self.await_ok(Store::check_rest);
+        if ending.is_ok() && self.is_storm && self.transaction_tenths > 0 {
+            self.delay_withdrawal()?;
+            ending = self.await_ok(Store::check_rest);
+        }
         if self.full_syncs() > first_syncs {
             self.world.narrate(|| "a replica has needed a full sync".to_owned());
         }
@@ -256,10 +260,14 @@ impl Store {
                 self.world.env.clients.send(now, self.connections[client], topic, command);
             }
         }
-        let world = &mut self.world;
-        world.at_proxy(|_, _| ());
-        if !world.is_frozen(host) {
-            world.at_server(host, |_, _| ());
+        self.wake(host);
+    }
+
+    /// Lets a gateway read what its clients have sent.
+    fn wake(&mut self, host: usize) {
+        self.world.at_proxy(|_, _| ());
+        if !self.world.is_frozen(host) {
+            self.world.at_server(host, |_, _| ());
         }
     }
 
@@ -268,6 +276,29 @@ impl Store {
         let topic = self.world.pick(&self.topics);
         let longest = if self.is_storm && self.world.one_in(20) { 800 * MS } else { 30 * MS };
         let time = self.world.draw_time(longest);
+        self.stall_link(host, topic, time);
+    }
+
+    /// The gateway doesn't hear of one share of a transaction. It withdraws the other one while the owners finish both.
+    fn delay_withdrawal(&mut self) -> Result<(), String> {
+        let client = WATCHERS.end;
+        let host = self.host_of(client);
+        let [withdrawn, unheard] = self.topics;
+        self.connections[client] = self.connect(client);
+        let lead = 10 * MS + self.world.draw_time(100 * MS);
+        self.stall_link(host, withdrawn, lead);
+        self.world.env.clients.send_transaction(self.world.env.now, self.connections[client], self.topics);
+        self.wake(host);
+        let flight = self.world.draw_time(3 * MS);
+        self.world.pass(flight)?;
+        self.stall_link(host, unheard, 800 * MS);
+        self.world.pass(lead + 20 * MS)?;
+        let delay = 200 * MS + self.world.draw_time(300 * MS);
+        self.stall_link(host, withdrawn, delay);
+        self.world.pass(800 * MS)
+    }
+
+    fn stall_link(&mut self, host: usize, topic: usize, time: u64) {
         if let Some(owner) = self.owner(topic).filter(|owner| *owner != host) {
             self.world.stall_from(host, owner, time, |purpose| purpose == Purpose::Gateway);
         }

@@ -140,22 +140,27 @@ fn each_planted_mistake_is_caught() {
 
 #[test]
 fn a_read_on_several_shards_that_ignores_writes_is_caught() {
-    assert_caught_among(Bug::Gateway(Planted::ReadIgnoresWrites), 15..3000, "a read is older", |seed, bug| {
-        let (verdict, _) = play(seed, 3, bug, false);
-        verdict
-    });
+    assert_caught_among(
+        Bug::Gateway(Planted::ReadIgnoresWrites),
+        15..3000,
+        "misses half of a transaction",
+        |seed, bug| {
+            let (verdict, _) = play(seed, 3, bug, false);
+            verdict
+        },
+    );
 }
 
 #[test]
 fn each_planted_mistake_of_shares_is_caught() {
     for (mistake, first, property) in [
-        (Planted::WithdrawsReportedShare, 0, "the log has"),
-        (Planted::ShareIgnoresLock, 17, "misses"),
-        (Planted::LockIgnoresShare, 45, "misses"),
-        (Planted::ShareRunsEarly, 21, "the log has 2 runs"),
+        (Planted::WithdrawsReportedShare, 93, "the log has"),
+        (Planted::ShareIgnoresLock, 21, "misses"),
+        (Planted::LockIgnoresShare, 62, "misses"),
+        (Planted::ShareRunsEarly, 40, "the log has 2 runs"),
         (Planted::RequestPassesShare, 50, "misses a write before"),
-        (Planted::SharePassesShare, 417, "misses a write before"),
-        (Planted::ShareRunsAgain, 9, "the log has 2 runs"),
+        (Planted::SharePassesShare, 1245, "misses a write before"),
+        (Planted::ShareRunsAgain, 11, "the log has 2 runs"),
         (Planted::NeverFinishes, 62, "a write is missing before"),
         (Planted::FinishesUnasked, 62, "the log has 2 runs"),
         (Planted::AbsentShareMayCome, 230, "a write is missing before"),
