@@ -287,9 +287,12 @@ fn a_transaction_that_waits_for_a_slow_shard_keeps_no_key_of_another_one_locked(
     let (nodes, proxy) = durable_shards(&CAUSAL);
     let [mut reader, mut writer] = clients(&nodes, &proxy);
     let replica = stall_third_shard(&nodes, &mut writer);
+    nodes.signal(2, "STOP");
+    let end_before = nodes.figure(0, "master_repl_offset");
     writer.send("MSET b 1 a 1");
-    await_that("the slow shard has its share", || nodes.figure(2, "txn_open_shares") == 1);
-    await_that("the other key is served", || reader.ask("GET b") == "0");
+    await_that("the other shard has logged its share", || nodes.figure(0, "master_repl_offset") > end_before + 100);
+    assert_eq!(reader.ask("GET b"), "0");
+    nodes.signal(2, "CONT");
     nodes.signal(replica, "CONT");
     let expected = if writer.hear() == "OK" { "[1 1]" } else { "[0 0]" };
     assert_eq!(reader.ask("MGET a b"), expected);
