@@ -106,8 +106,7 @@ impl<S: SessionDriver> Client<'_, S> {
         let watched = if watches { self.driver.watched_keys() } else { Vec::new() };
         let is_unchecked = || !self.can_restore_watch() && self.has_watch_moved(remote, &watched);
         let is_watch_broken = watches && (is_unchecked() || self.driver.is_watch_broken());
-        let sends_scripts = self.session.attempt.sends_scripts;
-        let scripts = sends_scripts.then(|| sources.iter().map(|source| &**source).collect());
+        let scripts = self.session.attempt.sends_scripts.then(|| sources.iter().map(|source| &**source).collect());
         let batch = Batch {
             is_asking: self.session.attempt.ask_address.is_some(),
             is_watch_broken,

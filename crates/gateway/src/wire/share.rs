@@ -1,4 +1,5 @@
-//! A *share* is the part of a pipeline or a transaction for one shard. These are its records in the shard's log, each as the argument of a PING.
+//! A *share* is the part of a pipeline or a transaction for one shard. These are its records in the shard's log, each as
+//! the argument of a PING.
 
 use std::sync::Arc;
 
@@ -190,7 +191,8 @@ mod tests {
         let prepared_at = UnixMs(5);
         let share =
             Share { id: ShareId(1), slot: 2, addresses, prepared_at, db: 4, is_resp3: true, slots: vec![2], requests };
-        let text = b"quorate-share-1 \0\x01\0\0\0\0\0\0\0\x02\0\x01\0\0\0\x02\0\x03\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x04\0\x01\x01\0\0\0\x02\0\x01\0\0\0r";
+        let text = b"quorate-share-1 \0\x01\0\0\0\0\0\0\0\x02\0\x01\0\0\0\x02\0\x03\0\0\0\0\0\0\0\x05\
+            \0\0\0\0\0\0\0\x04\0\x01\x01\0\0\0\x02\0\x01\0\0\0r";
         assert_eq!(ShareRecord::Prepared(Arc::new(share)).to_text(), text);
     }
 
