@@ -276,7 +276,7 @@ fn play_with_derivations(seed: u64, mistake: Option<Mistake>) -> Outcome {
 fn new_world(seed: u64) -> World {
     let mut rng = Rng::new(seed);
     World {
-        source: Source::new(&mut rng),
+        source: Source::new(&mut rng, seed.is_multiple_of(2)),
         rng,
         now: Now::default(),
         recorder: Recorder::new(Identity::default(), OnBreak::Mark),
@@ -312,7 +312,7 @@ fn the_recorder_needs_each_of_its_rules() {
     for mistake in mistakes.into_iter().chain([AnyStream, BlindTake, UnconfirmedCopy]) {
         assert_caught(mistake, 3000, "wrong data", |seed, mistake| play(seed, mistake).0);
     }
-    assert_caught_among(OldPoll, 24..3000, "wrong data", |seed, mistake| play(seed, mistake).0);
+    assert_caught_among(OldPoll, 34..3000, "wrong data", |seed, mistake| play(seed, mistake).0);
     assert_caught_among(LateConfirmation, 1503..20_000, "wrong data", |seed, mistake| play(seed, mistake).0);
     assert_caught_among(TakeWithoutGive, 38..300, "a needless copy", |seed, mistake| play(seed, mistake).0);
 }

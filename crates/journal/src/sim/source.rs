@@ -147,12 +147,14 @@ pub(super) struct Source {
     pub(super) acknowledged: Vec<Acknowledged>,
     /// A shard has lost writes, or a slot has moved without a record.
     pub(super) may_lack_proof: bool,
+    /// Half of the transactions have no decider, as in a store with causal pipelines.
+    has_shares: bool,
 }
 
 pub(super) struct Running(Vec<(usize, Step)>);
 
 impl Source {
-    pub(super) fn new(rng: &mut Rng) -> Source {
+    pub(super) fn new(rng: &mut Rng, has_shares: bool) -> Source {
         let shard = |index: usize| {
             let slots: Slots = (0..ACCOUNTS).filter(|slot| usize::from(*slot) % SHARDS == index).collect();
             let rest = if index == 0 { Slots::of_range(ACCOUNTS, 16383) } else { Slots::none() };
@@ -181,6 +183,7 @@ impl Source {
             pinned_slots: Vec::new(),
             acknowledged: Vec::new(),
             may_lack_proof: false,
+            has_shares,
         }
     }
 
@@ -210,7 +213,7 @@ impl Source {
         if rng.below(8) == 0 {
             steps.push((decider, Step::Unlock(from)));
             steps.extend([(voter, Step::Log(vec![Op::Abort(id)])), (voter, Step::Unlock(to))]);
-        } else if id.serial.is_multiple_of(2) {
+        } else if self.has_shares && id.serial.is_multiple_of(2) {
             steps.push((decider, Step::Log(vec![Op::Prepare(id)])));
             steps.extend([(decider, Step::Log(vec![take, Op::Ran(id)])), (decider, Step::Unlock(from))]);
             steps.extend([(voter, Step::Log(vec![put, Op::Ran(id)])), (voter, Step::Unlock(to))]);
