@@ -239,6 +239,18 @@ fn a_switch_of_the_sites_waits_for_a_prepared_share() {
 }
 
 #[test]
+fn reads_go_on_during_a_pause_of_writes_that_has_met_a_prepared_share() {
+    let (nodes, proxy) = durable_shards(&CAUSAL);
+    let [mut reader, mut writer] = clients(&nodes, &proxy);
+    let replica = prepare_only(&nodes, &mut writer);
+    let mut operator = nodes.node(0).connect();
+    operator.send("CLIENT PAUSE 600000 WRITE");
+    nodes.signal(replica, "CONT");
+    assert_eq!(operator.hear(), "OK");
+    assert_eq!(reader.ask("GET b"), "1");
+}
+
+#[test]
 fn a_share_that_a_fence_has_stopped_does_not_run_when_the_site_opens_again() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
     let [mut reader, mut writer] = clients(&nodes, &proxy);

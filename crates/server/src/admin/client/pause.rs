@@ -1,14 +1,15 @@
 //! CLIENT PAUSE, UNPAUSE and UNBLOCK: control which clients wait.
 
-use quorate_commands::{Args, CommandError, Outcome};
+use quorate_commands::{Args, CommandError, Origin, Outcome};
 use quorate_stdx::UnixMs;
 
 use crate::admin::reply::timeout_millis;
 use crate::control::replication;
 use crate::data::clients::client::{ClientId, Session};
 use crate::data::mailbox::ThreadMessage;
-use crate::data::published::Pause;
-use crate::data::request::call::Cx;
+use crate::data::published::{Pause, Role};
+use crate::data::request::call::{After, Cx};
+use crate::data::txn::intents;
 use crate::os::clock::unix_now;
 
 pub(super) fn pause(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -22,10 +23,33 @@ pub(super) fn pause(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         Some(_) => return Err(CommandError::text("ERR CLIENT PAUSE mode must be WRITE or ALL")),
     };
     let until = unix_now().0.checked_add(timeout_millis(args, 2)?).ok_or(CommandError::TimeoutOutOfRange)?;
+    if postpones_for_other_shards(cx) {
+        cx.local.after_command = After::Again;
+        return Ok(());
+    }
     cx.data.publish(|published| published.pause = Some(Pause { until: UnixMs(until), all }));
     // Members answer reads until the recall of their leases is committed.
     cx.session.durability.shows_data |= all && cx.data.read_leases.may_be_held(cx.data);
     cx.ok()
+}
+
+/// Lets the requests on several shards end first. A pause would keep them open, and reads of their keys would wait for its end.
+fn postpones_for_other_shards(cx: &mut Cx<'_, '_>) -> bool {
+    let published = &cx.local.published;
+    let can_end = published.role == Role::Primary && !published.pauses_writes();
+    if !can_end || cx.origin != Origin::Client {
+        return false;
+    }
+    if !cx.data.shares.drain(cx.now.mono) {
+        intents::postpone_briefly(cx.data, cx.client, &mut cx.session);
+        return true;
+    }
+    let has_locks = cx.data.space.intents().any();
+    if has_locks {
+        let all_slots = None;
+        intents::postpone(cx.data, cx.client, &mut cx.session, all_slots);
+    }
+    has_locks
 }
 
 pub(super) fn unpause(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
