@@ -14,7 +14,9 @@ use quorate_stdx::{Mono, ReplId};
 use quorate_syncset::{Addr, Closed, Membership, Rule, Saved, View};
 
 use crate::Planted;
-use crate::timers::{ELECTION_WAIT, FOREIGNER_VALIDITY, REDIRECTION_WAIT, REFUSED_AFTER, SECOND_COPY_WAIT};
+use crate::timers::{
+    APPLICANT_VALIDITY, ELECTION_WAIT, FOREIGNER_VALIDITY, REDIRECTION_WAIT, REFUSED_AFTER, SECOND_COPY_WAIT,
+};
 pub use crate::timers::{LONGEST_ACK_GAP, UNKNOWN_AFTER};
 use applicants::Applicants;
 
@@ -245,6 +247,11 @@ impl Leadership {
     /// Whether a replica with the data of another shard keeps asking to follow this server.
     fn refuses_foreign_replica(&self, now: Mono) -> bool {
         self.foreigner_refused_at.is_some_and(|at| now.since(at) < FOREIGNER_VALIDITY)
+    }
+
+    /// The same, but it ends as soon as that replica has missed its next attempt.
+    pub(crate) fn has_foreign_applicant(&self, now: Mono) -> bool {
+        self.foreigner_refused_at.is_some_and(|at| now.since(at) < APPLICANT_VALIDITY)
     }
 
     /// Whether this primary refuses requests because another server has newer data.

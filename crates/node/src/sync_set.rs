@@ -324,6 +324,7 @@ impl SyncSetPart {
             barred: self.witnesses.barred.clone(),
             unmet: self.witnesses.unmet.clone(),
             applicants,
+            has_foreign_applicant: host.leadership(|leadership| leadership.has_foreign_applicant(now)),
             primary: self.configured_primary.clone(),
             is_linked: state.link().up,
             hands_over: state.hands_over,

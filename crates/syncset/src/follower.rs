@@ -9,7 +9,7 @@ use crate::core::{Basis, Core};
 use crate::leader::Leader;
 use crate::planted::Planted;
 use crate::survey::Survey;
-use crate::timers::{LONGEST_CIRCLE, LONGEST_DETOUR};
+use crate::timers::{LONG_HEARING, LONGEST_CIRCLE, LONGEST_DETOUR};
 use crate::{Addr, Closed, DRIFT, Data, Membership, Output, PROMISE_MAX, Position, ReadLease, Reply, Request, Verdict};
 
 /// The part of this server in a shard of which it gets a proposal.
@@ -227,8 +227,12 @@ fn send_to_leader(core: &mut Core, request: impl FnOnce(ReplId) -> Request) {
 /// A primary that belongs to no shard. It waits for a replica that has all its data and can vote.
 ///
 /// It asks the replicas themselves. Their acknowledgements in the stream may take a second while nothing is written.
-#[derive(Debug, Default)]
+///
+/// The primary and that replica may both have lost their votes. A replica that still belongs to their former shard then has the
+/// acknowledged writes. So no shard is founded while a replica of another one asks to follow (rule 13).
+#[derive(Debug)]
 pub(crate) struct Founder {
+    since: Mono,
     /// From their answers.
     replica_data: BTreeMap<ReplId, Data>,
 }
@@ -237,7 +241,7 @@ impl Founder {
     pub(crate) fn new(core: &mut Core, now: Mono) -> Founder {
         core.close_rule(now, Closed::NeedsReplica);
         core.announce_wait();
-        Founder::default()
+        Founder { since: now, replica_data: BTreeMap::new() }
     }
 
     pub(crate) fn on_replied(&mut self, core: &mut Core, now: Mono, reply: &Reply) -> Option<Box<Leader>> {
@@ -264,8 +268,17 @@ impl Founder {
         None
     }
 
+    /// Whether our log comes from a shard that we have not left, and its members have not had the time to connect.
+    fn awaits_former_members(&self, core: &Core, now: Mono) -> bool {
+        let Some(record) = core.report.lineage.term_record() else { return false };
+        !core.has_left(record.term.shard) && now.since(self.since) < LONG_HEARING
+    }
+
     fn found_if_ready(&self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         let own_position = core.report.at?;
+        if core.report.has_foreign_applicant || self.awaits_former_members(core, now) {
+            return None;
+        }
         let ours = Holding::at(own_position.history, own_position.end);
         let has_all_data = |data: &Data| data.history == own_position.history && data.holding().order(&ours).covers();
         let mut online = core.report.replicas.iter().filter(|replica| replica.is_online);

@@ -166,6 +166,8 @@ pub struct Report {
     pub unmet: Vec<Addr>,
     /// Servers of our shard that have lately asked to follow us, also in vain.
     pub applicants: Vec<(ReplId, Addr)>,
+    /// A server of another shard keeps asking to follow us.
+    pub has_foreign_applicant: bool,
     /// The server that we follow, or have followed last.
     pub primary: Option<Addr>,
     /// We receive its stream.

@@ -61,6 +61,7 @@
 //!     A member that may not take over stops no candidate whose log covers those of two other complete members, or is one of them.
 //!     A disk from before the other voters joined is a majority by itself. It leads until any server shows it a membership of a
 //!     greater version, and then counts as a member that has lost data. A replica keeps its writes from it meanwhile.
+//!     A primary without a shard founds none while a server of another shard asks to follow it.
 //! 14. *A member answers reads* only with a lease from its leader, and with confirmed data. The lease counts from the request, by the
 //!     member's clock, and ends no later than the leader's own. Until then its acknowledgements count, and the leader frees no voter
 //!     of its promise.

@@ -121,6 +121,28 @@ fn empty_replicas_follow_a_restored_primary_unless_one_has_data() {
 }
 
 #[test]
+fn two_servers_without_their_votes_found_no_shard_beside_the_third() {
+    let [mut primary, mut first, second] = shard("");
+    set(&primary, "order", "paid");
+    primary.order("SAVE");
+    set(&primary, "order", "shipped");
+    await_members(&primary, 3);
+    for server in [&mut primary, &mut first] {
+        server.kill();
+        std::fs::remove_file(server.directory().join("sync-set.conf")).unwrap();
+    }
+    first.restart();
+    primary.restart();
+    await_that("a replica has copied the old data", || first.info("master_link_status") == "up");
+    await_that("the primary names the third server", || {
+        let reply = primary.try_ask("GET order");
+        assert_ne!(reply, "paid");
+        reply.contains("belongs to another shard")
+    });
+    assert_eq!(keys(&second), 1);
+}
+
+#[test]
 fn the_only_replica_returns_without_its_directory() {
     let [primary, mut replica] = shard("");
     set(&primary, "order", "paid");
