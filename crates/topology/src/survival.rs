@@ -196,6 +196,10 @@ impl Topology {
             if !keeps(&copies, lost, 2) {
                 return Some(format!("leave one copy of the shard of {}, whose writes need two", copies[0]));
             }
+            // The balancer adds a copy before it removes one. It may remove that one before it has noticed the loss.
+            if self.is_balancing() && !keeps(&copies, lost, copies.len() / 2 + 1) {
+                return Some(format!("take half of the copies of the shard of {} while these move", copies[0]));
+            }
         }
         if let Some(result) = serving().find_map(|shard| self.result_for_sync_set(shard, lost)) {
             return Some(result);
@@ -210,14 +214,22 @@ impl Topology {
     fn result_for_sync_set(&self, shard: &Shard, lost: &Nodes<'_>) -> Option<String> {
         let primary = shard.primary.as_ref()?;
         let facts = self.facts_of(primary)?;
-        // A member that follows another primary by now still counts for the majority.
         let others = facts.sync_set.iter().chain(&facts.sync_witnesses).map(|voter| self.known_as(voter));
         let voters = Vec::from_iter(BTreeSet::from_iter(others.chain([primary]).cloned()));
         let count = voters.len();
+        // A member that has left the shard counts until the primary removes it, but no longer votes.
+        let members = facts.sync_set.iter().map(|member| self.known_as(member));
+        let mut missing = lost.clone();
+        missing.extend(members.filter(|member| *member != primary && !shard.replicas.contains(member)));
         // A primary of an earlier release doesn't name its witnesses.
         let is_known = count > 2;
-        (is_known && !keeps(&voters, lost, count / 2 + 1))
+        (is_known && !keeps(&voters, &missing, count / 2 + 1))
             .then(|| format!("leave no majority of the {count} voters of the shard of {primary}"))
+    }
+
+    fn is_balancing(&self) -> bool {
+        let mut balances = self.views().filter_map(|(_, view)| view.balance.as_ref());
+        balances.any(|balance| matches!(balance.state.as_str(), "changing" | "waiting"))
     }
 }
 
@@ -336,6 +348,27 @@ mod tests {
         assert_eq!(verdict(["d:1", "e:1"]), Survival::Survives);
         let why = "the loss of zone y would leave no majority of the 5 voters of the shard of a:1";
         assert_eq!(verdict(["h:1", "e:1"]), Survival::Fails(why.to_owned()));
+    }
+
+    #[test]
+    fn a_copy_that_leaves_its_shard_is_no_reserve() {
+        let store = |first_shard: &str, second_shard: &str| {
+            let mut topology = cluster(&[first_shard, second_shard], "cluster_vote:always cluster_profile:1");
+            let facts = topology.nodes.get_mut(&at("a:1")).unwrap().facts.as_mut().unwrap();
+            facts.sync_set = ["a:1", "b:1", "c:1", "d:1"].map(at).into();
+            facts.sync_witnesses = vec![at("f:1")];
+            topology
+        };
+        let mut before = store("a:1/x b:1/y c:1/z d:1/x", "e:1/x f:1/y g:1/z");
+        assert_eq!(before.survival(), Some(Survival::Survives));
+        let view = before.nodes.get_mut(&at("e:1")).unwrap().facts.as_mut().unwrap().cluster.as_mut().unwrap();
+        let state = "waiting".to_owned();
+        view.balance = Some(crate::Balance { state, change: String::new(), next: String::new(), forbidden: vec![] });
+        assert!(matches!(before.survival(), Some(Survival::Fails(why)) if why.contains("zone x would take half")));
+        let after = store("a:1/x b:1/y c:1/z", "e:1/w f:1/y g:1/z d:1/x");
+        assert!(
+            matches!(after.survival(), Some(Survival::Fails(why)) if why.contains("zone y would leave no majority"))
+        );
     }
 
     #[test]

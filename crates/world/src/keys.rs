@@ -77,6 +77,8 @@ pub(crate) struct Ledger {
     pub(crate) acknowledged: Keys,
     /// The keys that must survive.
     pub(crate) promised: Keys,
+    /// The keys that a migration has sent. They are in the logs of two shards.
+    pub(crate) exported: Keys,
     /// Whether an acknowledgement is a promise. Without durable writes, it is none around an accident.
     pub(crate) is_promising: bool,
     /// The time of the last acknowledgement.

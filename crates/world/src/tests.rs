@@ -67,10 +67,11 @@ mod passing {
         assert_all_pass(seeds(4), |seed, is_traced| year::zones::play(seed, None, is_traced));
     }
 
-    /// A replica follows a former sibling that has become a spare (187), or `status` meets one that changes its shard (35).
+    /// A replica follows a former sibling that has become a spare (187), or misses that its primary has joined another shard (449).
+    /// `status` meets a replica that changes its shard (35), or that has just left it (1133).
     #[test]
     fn a_store_survives_each_zone_while_replicas_change_their_shards() {
-        for seed in [35, 187] {
+        for seed in [35, 187, 449, 1133] {
             assert_eq!(year::zones::play(seed, None, false).0, Ok(()), "seed {seed}");
         }
     }

@@ -445,8 +445,8 @@ impl Cluster {
             is_renamed |= change(&mut node.client, client);
             has_unsaved_news |= change(&mut node.human_name, human_name.cloned().unwrap_or_default());
             has_unsaved_news |= change(&mut node.shard, shard);
-            // This node may have followed it before it announced its shard.
-            if self.myself().primary() == Some(sender) {
+            // This node may have followed it before it announced its shard. If it has joined another one, our data are not of that.
+            if self.myself().primary() == Some(sender) && header.primary.is_none() {
                 has_unsaved_news |= change(&mut self.myself_mut().shard, shard);
             }
             self.note_last_writes(sender, extensions);

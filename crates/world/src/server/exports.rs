@@ -154,6 +154,7 @@ impl Server {
             return Some(ExportNews::Refused("There is no such migration".to_owned()));
         }
         for key in keys {
+            env.ledger.exported.set(key, true);
             self.change(env, Entry::Set(key));
         }
         self.data.commit_point.hold(env.mono(), self.data.end(), Reply::Import { conn, upto: upto? });

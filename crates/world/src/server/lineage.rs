@@ -9,7 +9,7 @@ use super::data::{Data, Entry};
 use crate::Bug;
 use crate::directory::{Image, Persistence};
 use crate::env::{Env, PORT};
-use crate::keys::Keys;
+use crate::keys::{Key, Keys};
 
 impl Data {
     /// Saves the log after `tail`, or else all keys.
@@ -28,7 +28,8 @@ impl Data {
         };
         let saved = tail.and_then(after).unwrap_or_else(|| self.writes.iter().collect());
         let held = self.backlog().and_then(|held| after(held.start)).unwrap_or_default();
-        let has_fork = held.first().is_some_and(|first| offered.writes.has(*first)) && offered.lineage.is_some();
+        let is_common = |write: &Key| offered.writes.has(*write) && !env.ledger.exported.has(*write);
+        let has_fork = held.first().is_some_and(is_common) && offered.lineage.is_some();
         if tail.is_none() && has_fork {
             env.fail("a snapshot is set aside, although the log has the tail".to_owned());
         }

@@ -241,7 +241,10 @@ impl Store {
         let text = match question {
             Question::Info => self.info(host),
             Question::ClusterNodes => Vec::from_iter(machine.lines().iter().map(|node| node.to_line())).join("\n"),
-            Question::ClusterInfo => format!("cluster_state:{}", if machine.is_ok() { "ok" } else { "fail" }),
+            Question::ClusterInfo => {
+                let state = if machine.is_ok() { "ok" } else { "fail" };
+                format!("cluster_state:{state}\r\ncluster_balance_state:{}", machine.balance_view(false).state)
+            }
             _ => return Reply::Null,
         };
         Reply::Bulk(text.into_bytes())
