@@ -8,8 +8,11 @@
 //!
 //! No write of a pipeline shows before all earlier ones are certain, and no client can miss these afterwards (`primary/shares.rs`).
 //! Pipelines with the same key don't wait for each other's commits. Two that overlap in time can take effect in opposite orders at two
-//! shards. The share of a transaction has its slots alone, so that is strictly serializable. A slow owner must not keep the slots of the
-//! others locked. So the gateway then *withdraws* a prepared share, whose owner agrees unless it has told a finisher about it.
+//! shards. The share of a transaction locks its slots, so transactions are strictly serializable.
+//!
+//! A slow owner must not keep the slots of the other owners locked. So the gateway *withdraws* a prepared share if another one is late,
+//! and the transaction then counts as refused. An owner that has reported its share to a finisher refuses the withdrawal, because that
+//! finisher may have run its own share.
 //!
 //! Only writes form shares. The reply of a read may be of any size, and a share can't be refused for that.
 
