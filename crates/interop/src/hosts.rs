@@ -5,14 +5,18 @@
 //! | kind | founded by | in |
 //! | --- | --- | --- |
 //! | a primary with replicas | [`Hosts::replicated`] | this file |
-//! | the same under Sentinels | [`Hosts::watched`] | `sentinels.rs` |
-//! | a cluster that an operator forms | [`Hosts::form`], [`Hosts::cluster`], or [`join`] for any nodes | this file, `cluster.rs` |
+//! | the same under Sentinels | [`Hosts::watched`] | `hosts/sentinels.rs` |
+//! | a cluster that an operator forms | [`Hosts::form`], [`Hosts::cluster`], or [`Hosts::join`] for any nodes | `hosts/cluster.rs` |
 //! | a cluster that forms by itself | [`Hosts::joined`] | `hosts/joining.rs` |
 //! | a store of `quorate init` | [`Hosts::store`], or [`Hosts::init`] | `hosts/store.rs` |
+//! | a trial of `quorate up` | [`Hosts::up`] | `hosts/trial.rs` |
 
 mod agreement;
+pub mod cluster;
 mod joining;
+pub mod sentinels;
 mod store;
+mod trial;
 
 use std::net::{SocketAddr, UdpSocket};
 use std::ops::{Deref, DerefMut};
@@ -22,8 +26,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use quorate_client::Client;
 use rustix::process::{Pid, Signal, kill_process};
 
+use self::cluster::Router;
 pub use self::store::is_healthy;
-use crate::cluster::{self, Router, join, shares};
 use crate::harness::Lan;
 use crate::harness::fault::Fault;
 use crate::{Server, TIMEOUT, await_that, binary, free_port};
@@ -40,11 +44,12 @@ pub struct Hosts {
     pub plain_ports: Vec<u16>,
     /// The first three numbers of the addresses in a store.
     pub network: String,
+    /// It comes before `place`, because a trial needs its directory until it has ended.
+    origin: Origin,
     /// The operator's working directory.
-    pub place: tempfile::TempDir,
+    place: tempfile::TempDir,
     /// `network-threads` of a store.
     pub network_threads: &'static str,
-    origin: Origin,
     /// `None` if all hosts are on the loopback interface.
     lan: Option<Arc<Lan>>,
     /// Keeps other tests out of the network.
@@ -58,6 +63,7 @@ enum Origin {
     Joining(joining::Seeds),
     /// `quorate init` has written the directories.
     Store,
+    Trial(trial::Trial),
 }
 
 /// A loopback network that no other test has. Only one process can bind its last address.
@@ -108,26 +114,6 @@ impl Hosts {
         Hosts { plain_ports, ..Hosts::of(servers) }.agreed()
     }
 
-    /// Forms a cluster of `primaries` primaries with equal shares of the slots, and `replicas` replicas of each. The primaries come
-    /// first: with N of them, the node at `index` follows the one at `index % N`.
-    pub fn form(primaries: usize, replicas: usize, options: &[&str]) -> Hosts {
-        let started = (0..primaries * (1 + replicas)).map(|_| cluster::lone(options)).collect();
-        join(started, &shares(primaries)).agreed()
-    }
-
-    /// Like [`Hosts::form`], with client ports and 16 databases.
-    pub fn cluster(primaries: usize, replicas: usize, options: &[&str]) -> Hosts {
-        Hosts::with_client_ports(primaries, replicas, &[&PATIENT, &["--cluster-databases", "16"], options].concat())
-    }
-
-    /// Like [`Hosts::form`], with client ports in their default settings.
-    pub fn with_client_ports(primaries: usize, replicas: usize, options: &[&str]) -> Hosts {
-        let plain_ports: Vec<u16> = (0..primaries * (1 + replicas)).map(|_| free_port()).collect();
-        let start = |port: &u16| cluster::lone(&[&["--plain-port", &port.to_string()], options].concat());
-        let started = plain_ports.iter().map(start).collect();
-        Hosts { plain_ports, ..join(started, &shares(primaries)) }.agreed()
-    }
-
     pub(crate) fn agreed(self) -> Hosts {
         self.await_agreement();
         self
@@ -158,6 +144,7 @@ impl Hosts {
             Origin::Given => self.servers[host].restart(),
             Origin::Joining(_) => self.start_with(host, ""),
             Origin::Store => self.start_build(host, &binary()),
+            Origin::Trial(_) => panic!("only quorate chaos starts the hosts of a trial"),
         }
     }
 
@@ -241,7 +228,7 @@ impl Hosts {
     pub fn leads(&self, host: usize) -> bool {
         match self.origin {
             Origin::Store => self.role(host).starts_with("master"),
-            Origin::Given | Origin::Joining(_) => self.node(host).is_primary(),
+            _ => self.node(host).is_primary(),
         }
     }
 

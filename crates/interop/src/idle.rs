@@ -7,10 +7,10 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{join, shares, start};
+use crate::cluster::shares;
 use crate::harness::Lan;
 use crate::harness::runs::{Score, in_parallel, seconds};
-use crate::{Make, Server, field};
+use crate::{Hosts, Make, Server, field};
 
 /// Pause between the forming of a cluster and its measurement. New nodes gossip more.
 const SETTLING_TIME: Duration = Duration::from_secs(20);
@@ -55,7 +55,7 @@ impl Options {
     /// The table's row with the averages over the nodes of a make; `None` if that is not installed. The bytes include the headers of
     /// TCP/IP, and the memory is the proportional set size (PSS).
     fn measure(&self, make: Make, is_alone: bool) -> Option<String> {
-        let nodes = join((0..self.nodes).map(|_| start(make, &[])).collect::<Option<_>>()?, &shares(self.nodes / 2));
+        let nodes = Hosts::mixed(&vec![make; self.nodes], &shares(self.nodes / 2), &[])?;
         std::thread::sleep(SETTLING_TIME);
         let counted = || {
             let cpu: Duration = nodes.iter().map(|node| cpu(node.pid())).sum();

@@ -130,9 +130,13 @@ impl Process {
     pub fn logged(command: &mut Command, path: PathBuf) -> Process {
         let log = std::fs::File::options().create(true).append(true).open(&path).expect("the log can be opened");
         let errors = log.try_clone().expect("a descriptor can be duplicated");
-        let mut process = Process::start(command.stdin(Stdio::null()).stdout(log).stderr(errors));
-        process.log = Some(path);
-        process
+        let child = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
+        Process::with_log(child.unwrap_or_else(|error| panic!("{command:?}: {error}")), path)
+    }
+
+    /// Takes over a program that writes its output to this file.
+    pub(crate) fn with_log(child: Child, log: PathBuf) -> Process {
+        Process { child, log: Some(log) }
     }
 
     /// Sends a signal, such as `-TERM`.

@@ -5,15 +5,14 @@
 
 use std::process::Stdio;
 
-use quorate_interop::local::Local;
-use quorate_interop::{Process, Talk as _, await_that, connect, free_port, quorate};
+use quorate_interop::{Hosts, Process, Talk as _, await_that, connect, free_port, quorate};
 
 /// Keys in each round of writes.
 const KEYS: usize = 200;
 
 /// Three nodes with the settings for production.
 struct Store {
-    local: Local,
+    local: Hosts,
     /// The one address that clients know.
     port: u16,
 }
@@ -21,7 +20,7 @@ struct Store {
 impl Store {
     fn up() -> Store {
         let port = free_port();
-        Store { local: Local::up(&format!("--plain-port {port}")), port }
+        Store { local: Hosts::up(&format!("--plain-port {port}")), port }
     }
 
     fn address(&self) -> String {
@@ -74,7 +73,7 @@ impl Store {
     fn await_backup(&self) {
         let now = jiff::Timestamp::now().as_millisecond();
         await_that("the backup is up to date", || {
-            let list = self.local.run("backup list archive --json").json();
+            let list = self.local.tool("backup list archive --json").json();
             let newest = list["ranges"].as_array().and_then(|ranges| ranges.last()?["to_ms"].as_i64());
             newest.is_some_and(|newest| newest > now)
         });

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Child;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
@@ -20,7 +19,7 @@ use super::journal::quoted;
 use crate::cluster::{assemble, shares};
 use crate::router::{Directory, Discovery, Limits, text};
 use crate::sentinels::NAME;
-use crate::{Crew, Shared, binary, is_redis_installed};
+use crate::{Crew, Process, Shared, binary, is_redis_installed};
 
 pub(crate) const SERVER_PORT: u16 = 6379;
 const METRICS_PORT: u16 = 9121;
@@ -166,7 +165,8 @@ pub(crate) struct Deployment {
     pub(crate) layout: Layout,
     /// The hosts that have a process, although a fault may have ended it.
     pub(crate) nodes: BTreeMap<usize, (Role, Program)>,
-    pub(super) processes: BTreeMap<usize, Child>,
+    /// They end before their hosts and their files.
+    pub(super) processes: BTreeMap<usize, Process>,
     pub(crate) lan: Lan,
     pub(crate) hardware: Vec<Hardware>,
     /// The thread of a CPU limit.

@@ -12,7 +12,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::deployment::{Deployment, host_name};
 use super::journal::quoted;
-use crate::crash::{end_of_log, stop};
+use crate::Process;
+use crate::crash::end_of_log;
 use crate::deadline::MISSED_DEADLINE;
 
 /// Time limit for each condition that is awaited. It allows for several failovers on a busy machine.
@@ -89,7 +90,7 @@ impl Deployment {
     }
 
     pub(crate) fn pid(&self, host: usize) -> Option<u32> {
-        self.processes.get(&host).map(Child::id)
+        self.processes.get(&host).map(|process| process.id())
     }
 
     /// How a host's process has ended, if it has, and was not killed. It is reported once.
@@ -111,14 +112,13 @@ impl Deployment {
         let mut command = self.command(&program[0]);
         command.args(&program[1..]).arg(file).args(options).envs(self.hardware[host].variables());
         let child = self.spawn(host, &mut command, self.append_log(&format!("host{host}"), "")?)?;
-        self.processes.insert(host, child);
+        self.processes.insert(host, Process::with_log(child, self.path().join(format!("host{host}.log"))));
         Ok(())
     }
 
     pub(crate) fn kill(&mut self, host: usize) {
-        if let Some(mut child) = self.processes.remove(&host) {
+        if self.processes.remove(&host).is_some() {
             self.note(format!("signal KILL {host}; ended {host}"));
-            stop(&mut child, &format!("host {host}"), || self.log(host));
         }
     }
 
@@ -176,12 +176,5 @@ impl Drop for Deployment {
     fn drop(&mut self) {
         // The thread must not signal a process ID that is free again.
         self.throttle.finish();
-        // A crash ends the loop below, and no process may outlive the test.
-        for process in self.processes.values_mut() {
-            drop(process.kill());
-        }
-        for host in 0..self.lan.size() {
-            self.kill(host);
-        }
     }
 }

@@ -32,6 +32,7 @@ impl Hosts {
     fn check_agreement(&self) -> Verdict {
         match &self.origin {
             Origin::Store => self.check_store(),
+            Origin::Trial(_) => self.tool("status").result().map(drop),
             Origin::Joining(seeds) => {
                 self.check_whole()?;
                 self.check_cluster()?;

@@ -102,6 +102,11 @@ impl Hosts {
         text.replace('#', &self.network)
     }
 
+    /// The operator's working directory.
+    pub fn place(&self) -> &Path {
+        self.place.path()
+    }
+
     pub fn path(&self, name: &str) -> PathBuf {
         self.place.path().join(self.expand(name))
     }
@@ -144,13 +149,23 @@ impl Hosts {
     /// Runs a program with the store's password in its environment.
     pub fn run(&self, program: impl AsRef<Path>, line: &str) -> Ran {
         let mut command = Command::new(program.as_ref());
-        command.args(self.expand(line).trim_end().split(' ')).current_dir(self.place.path());
-        self.within(0, || Ran::of(command.env("REDISCLI_AUTH", self.password()).env_remove("QUORATE_AUTH")))
+        command.args(self.expand(line).trim_end().split(' ')).current_dir(self.place());
+        command.env_remove("REDISCLI_AUTH").env_remove("QUORATE_AUTH");
+        if self.path("shop/password").exists() {
+            command.env("REDISCLI_AUTH", self.password());
+        }
+        self.within(0, || Ran::of(&mut command))
     }
 
     /// The same for `quorate`.
     pub fn tool(&self, line: &str) -> Ran {
         self.run(binary(), line)
+    }
+
+    /// Like [`Hosts::tool`], for a command that must succeed. Returns its standard output.
+    #[track_caller]
+    pub fn must(&self, line: &str) -> String {
+        self.tool(line).must()
     }
 
     /// Sends a request with redis-cli over TLS.

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::cluster::{EVEN, addresses, ask_any, join, lone, start_all};
+use quorate_interop::cluster::{EVEN, addresses, ask_any, lone, start_all};
 use quorate_interop::peers::has_program;
 use quorate_interop::{Hosts, Make, Ran, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that};
 
@@ -104,8 +104,7 @@ fn has_all_keys(nodes: &Hosts) -> bool {
 #[test]
 fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
     // redis-cli would choose the pairs by chance. Here each primary has a replica of the other make.
-    let Some(started) = start_all(&MIXED, &QUICK_GOSSIP) else { return };
-    let mut nodes = filled(join(started, &EVEN));
+    let Some(mut nodes) = Hosts::mixed(&MIXED, &EVEN, &QUICK_GOSSIP).map(filled) else { return };
     nodes.await_agreement();
     // Our replica takes over before the node timeout. One of Redis can't show that it is complete, and waits for it.
     nodes.kill(1);

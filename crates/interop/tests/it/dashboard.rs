@@ -16,7 +16,7 @@ use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::slot;
 use quorate_interop::dashboard::{Dashboard, TOKEN};
 use quorate_interop::sentinels::NAME;
-use quorate_interop::{Hosts, Make, Server, Talk, await_that, cluster, fake, free_port, localhost};
+use quorate_interop::{Hosts, Make, Server, Talk, await_that, fake, free_port, localhost};
 use serde_json::{Value, json};
 
 fn remove_dead_node(browser: &Browser, dashboard: &Dashboard, killed: SocketAddr) {
@@ -43,7 +43,7 @@ fn confirm(browser: &Browser) -> u64 {
 
 fn follow_a_cluster(make: Make) {
     let Some(browser) = Browser::start(1440, 1100) else { return };
-    let Some(mut nodes) = cluster::form(make, UNEVEN) else { return };
+    let Some(mut nodes) = Hosts::of_make(make, &UNEVEN) else { return };
     nodes[0].write_keys(300);
     let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
     browser.open(&dashboard.url());
@@ -316,7 +316,7 @@ fn expect_no_load_since(dashboard: &Dashboard, begun: i64) {
 }
 
 fn rebalance_servers(make: Make, how: &str) -> Option<Hosts> {
-    let nodes = cluster::form(make, UNEVEN)?;
+    let nodes = Hosts::of_make(make, &UNEVEN)?;
     // The slots that move are at either end of the second range.
     let moves = |key: &String| matches!(slot(key.as_bytes()), 5401..=5460 | 10863..=10922);
     let keys = (0..60_000).map(|number| format!("key:{number}")).filter(moves);

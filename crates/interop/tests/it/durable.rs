@@ -12,7 +12,7 @@ mod timing;
 mod witness;
 
 use quorate_client::Reply;
-use quorate_interop::cluster::{join, shares};
+use quorate_interop::cluster::shares;
 use quorate_interop::{Hosts, Make, Server, await_data, await_that, fields, free_port, shown};
 
 const DURABLE: &str = "sync-replication yes\nnetwork-threads 1";
@@ -90,10 +90,10 @@ pub(crate) fn await_value(server: &Server, key: &str, value: &str) {
     await_data(&format!("{key} is {value}"), || server.try_ask(&format!("GET {key}")) == value);
 }
 
-/// A cluster of `count` nodes, in the order of [`join`]. The key `b` belongs to the first shard, and `a` to the last.
+/// A cluster of `count` nodes, in the order of [`Hosts::join`]. The key `b` belongs to the first shard, and `a` to the last.
 fn cluster(primaries: usize, count: usize, lines: &str) -> Hosts {
     let start = |_| durable(&format!("cluster-enabled yes\ncluster-port {}\n{lines}", free_port()));
-    let nodes = join((0..count).map(start).collect(), &shares(primaries));
+    let nodes = Hosts::join((0..count).map(start).collect(), &shares(primaries));
     for primary in 0..primaries.min(count - primaries) {
         await_members(&nodes[primary], (primary..count).step_by(primaries).count());
     }

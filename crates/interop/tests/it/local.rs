@@ -13,7 +13,6 @@ use std::process::{Command, Stdio};
 
 use quorate_interop::dashboard::count_up;
 use quorate_interop::faults::{Lan, are_possible};
-use quorate_interop::local::Local;
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
     Hosts, Make, Process, Ran, Server, Talk, await_data, await_that, binary, connect, free_port, http,
@@ -42,7 +41,7 @@ fn the_readme_s_one_command_leads_to_a_dashboard_and_an_address_that_outlives_th
     assert!(readme.contains(" -- up --dashboard\n"), "README.md must show this command");
     let port = free_port();
     let plain = free_port();
-    let local = Local::up(&format!("--dashboard {port} --plain-port {plain}"));
+    let local = Hosts::up(&format!("--dashboard {port} --plain-port {plain}"));
     await_healthy(port, 3);
     connect(plain).order("SET hello world");
     local.must("chaos kill primary");
@@ -60,7 +59,7 @@ fn the_readme_s_one_command_leads_to_a_dashboard_and_an_address_that_outlives_th
 #[test]
 fn the_one_address_leads_to_no_paused_or_cut_off_server() {
     let port = free_port();
-    let local = Local::up(&format!("replication --nodes 2 --plain-port {port} -- --repl-diskless-sync-delay 0"));
+    let local = Hosts::up(&format!("replication --nodes 2 --plain-port {port} -- --repl-diskless-sync-delay 0"));
     // The kernel draws the server of each connection.
     let reached = || BTreeSet::from_iter((0..40).map(|_| connect(port).ask("CONFIG GET bind-source-addr")));
     let both = reached();
@@ -113,8 +112,8 @@ fn a_demonstration_can_be_watched_on_the_dashboard() {
 
 #[test]
 fn a_node_that_is_cut_off_hears_nothing_and_catches_up_when_it_is_joined() {
-    let local = Local::up("replication --nodes 3");
-    let [primary, cut, other] = [0, 1, 2].map(|n| local.ports.base + n);
+    let local = Hosts::up("replication --nodes 3");
+    let [primary, cut, other] = [0, 1, 2].map(|n| local.first_port() + n);
     let get = |port| connect(port).ask("GET a");
     let said = local.must("chaos partition server-2");
     assert!(said.starts_with("server-2 is cut off"), "{said}");
@@ -136,8 +135,8 @@ fn a_node_that_is_cut_off_hears_nothing_and_catches_up_when_it_is_joined() {
 }
 
 /// A paused node learns of partitions when it is healed.
-fn cut_around_a_paused_node(local: &Local) {
-    let [primary, paused] = [0, 2].map(|n| local.ports.base + n);
+fn cut_around_a_paused_node(local: &Hosts) {
+    let [primary, paused] = [0, 2].map(|n| local.first_port() + n);
     let pause = || {
         local.must("chaos pause server-3");
         await_that("the list shows the paused node", || local.must("chaos list").contains("is paused"));
@@ -157,25 +156,25 @@ fn cut_around_a_paused_node(local: &Local) {
 
 #[test]
 fn what_is_no_node_or_none_of_ours_is_not_cut_off() {
-    Local::empty().run("chaos partition server-1").require_refusal("there is no deployment in quorate-local");
+    Hosts::for_trial().tool("chaos partition server-1").require_refusal("there is no deployment in quorate-local");
     if !is_redis_installed() {
         return;
     }
-    let local = Local::up("replication --nodes 2 --binary redis-server -- --repl-diskless-sync-delay 0");
-    local.run("chaos partition server-7").require_refusal("there is no server-7, only server-1, server-2");
-    local.run("chaos partition server-1").require_refusal("only nodes of Quorate can");
+    let local = Hosts::up("replication --nodes 2 --binary redis-server -- --repl-diskless-sync-delay 0");
+    local.tool("chaos partition server-7").require_refusal("there is no server-7, only server-1, server-2");
+    local.tool("chaos partition server-1").require_refusal("only nodes of Quorate can");
     assert!(!local.must("chaos list").contains("is cut off"));
 }
 
 #[test]
 fn durable_writes_need_a_replica_for_each_primary() {
-    Local::empty().run("up cluster --nodes 3 --durable").require_refusal("raise --nodes to 6");
+    Hosts::for_trial().tool("up cluster --nodes 3 --durable").require_refusal("raise --nodes to 6");
 }
 
 #[test]
 fn a_taken_port_is_named_with_its_purpose_before_anything_starts() {
-    let local = Local::empty();
-    let base = local.ports.base;
+    let local = Hosts::for_trial();
+    let base = local.first_port();
     let dashboard = free_port();
     for (taken, purpose) in [(base + 1, "a server"), (base + 10_002, "a cluster bus"), (dashboard, "the dashboard")] {
         let _taken = TcpListener::bind(("127.0.0.1", taken)).unwrap();
@@ -187,22 +186,22 @@ fn a_taken_port_is_named_with_its_purpose_before_anything_starts() {
 
 #[test]
 fn a_start_that_fails_leaves_no_process() {
-    let local = Local::empty();
+    let local = Hosts::for_trial();
     // Nodes without the command CLUSTER start, but can't be joined.
-    let mut up = quorate(&format!("up cluster --nodes 3 --port {} -- --rename-command CLUSTER", local.ports.base));
+    let mut up = quorate(&format!("up cluster --nodes 3 --port {} -- --rename-command CLUSTER", local.first_port()));
     Ran::of(up.arg("").current_dir(local.place())).require_refusal("All nodes were stopped");
     require_all(&local, 3, "is down");
 }
 
 /// Checks that the list names this many nodes, all in this state.
-fn require_all(local: &Local, count: usize, state: &str) {
+fn require_all(local: &Hosts, count: usize, state: &str) {
     let nodes = local.must("chaos list");
     assert!(nodes.lines().count() == count && nodes.lines().all(|line| line.contains(state)), "{nodes}");
 }
 
 #[test]
 fn nodes_that_do_not_become_healthy_in_time_are_stopped() {
-    let local = Local::empty();
+    let local = Hosts::for_trial();
     // These servers ask for a password that their replicas and `quorate up` don't have.
     let program = local.place().join("locked-server");
     let script = format!("#!/bin/sh\nexec '{}' server \"$@\" --requirepass secret\n", binary().display());
@@ -216,7 +215,7 @@ fn nodes_that_do_not_become_healthy_in_time_are_stopped() {
 }
 
 /// `up` must run two nodes in the foreground, and stop them when it gets the signal.
-pub(crate) fn require_end_by_signal(local: &Local, up: &mut Command, signal: &str) {
+pub(crate) fn require_end_by_signal(local: &Hosts, up: &mut Command, signal: &str) {
     let mut up = Process::start(up.current_dir(local.place()).stdout(Stdio::piped()));
     let mut lines = BufReader::new(up.stdout.take().unwrap()).lines().map_while(Result::ok);
     assert!(lines.any(|line| line == "Ctrl+C stops all nodes"), "the command has ended");
@@ -228,15 +227,15 @@ pub(crate) fn require_end_by_signal(local: &Local, up: &mut Command, signal: &st
 
 #[test]
 fn in_the_foreground_the_nodes_end_with_the_command() {
-    let local = Local::empty();
-    let mut up = quorate(&format!("up redlock --nodes 2 --foreground --port {}", local.ports.base));
+    let local = Hosts::for_trial();
+    let mut up = quorate(&format!("up redlock --nodes 2 --foreground --port {}", local.first_port()));
     require_end_by_signal(&local, &mut up, "-INT");
 }
 
 #[test]
 fn lock_servers_grant_locks_at_once_and_keep_their_remedies_in_their_files() {
-    let local = Local::up("redlock");
-    let ask = |request| quorate_interop::try_ask(quorate_interop::localhost(local.ports.base), request);
+    let local = Hosts::up("redlock");
+    let ask = |request| quorate_interop::try_ask(quorate_interop::localhost(local.first_port()), request);
     assert_eq!(ask("SET lock me NX PX 1000; CONFIG GET ttl-clock"), "OK; [ttl-clock steady]");
     let info = ask("INFO server");
     let file = quorate_stdx::info::field(&info, "config_file").unwrap();
@@ -245,8 +244,8 @@ fn lock_servers_grant_locks_at_once_and_keep_their_remedies_in_their_files() {
 
 #[test]
 fn the_commands_that_it_prints_work_as_they_are() {
-    let local = Local::empty();
-    let mut up = quorate(&format!("up replication --nodes 2 --port {} --dir", local.ports.base));
+    let local = Hosts::for_trial();
+    let mut up = quorate(&format!("up replication --nodes 2 --port {} --dir", local.first_port()));
     let said = Ran::of(up.arg("my nodes").current_dir(local.place())).must();
     // The program is not on the PATH, and a part of each line is a comment.
     let run = |line: &str| Ran::of(Command::new("sh").args(["-c", line]).current_dir(local.place()));
@@ -265,7 +264,7 @@ fn up_says_that_port_6379_is_taken_and_names_another() {
     }
     let in_own_network = || {
         let _other = TcpListener::bind("127.0.0.1:6379").unwrap();
-        let local = Local::empty();
+        let local = Hosts::for_trial();
         let said = local.must("up");
         assert!(said.contains("Port 6379 is taken") && said.contains("Connect with: redis-cli -p 6390\n"), "{said}");
         await_that("that port takes a write", || try_ask(localhost(6390), "SET hello world") == "OK");
@@ -275,7 +274,7 @@ fn up_says_that_port_6379_is_taken_and_names_another() {
 
 #[test]
 fn the_first_screen_shows_no_election_of_the_balance() {
-    let local = Local::empty();
+    let local = Hosts::for_trial();
     let said = local.try_up(&format!("--plain-port {}", free_port())).must();
     assert!(said.contains("cluster of 1 shard"), "{said}");
     assert!(!said.contains("coordinat") && !said.contains("balance starting"), "{said}");
@@ -285,7 +284,7 @@ fn the_first_screen_shows_no_election_of_the_balance() {
 fn the_latency_on_the_dashboard_includes_the_wait_of_each_command_for_its_commit() {
     let port = free_port();
     let plain_port = free_port();
-    let _local = Local::up(&format!("--dashboard {port} --plain-port {plain_port}"));
+    let _local = Hosts::up(&format!("--dashboard {port} --plain-port {plain_port}"));
     let mut connection = redis::Client::open(("127.0.0.1", plain_port)).unwrap().get_connection().unwrap();
     let mut writes = redis::pipe();
     for _ in 0..50 {

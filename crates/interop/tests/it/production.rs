@@ -44,10 +44,10 @@ fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_
     assert_eq!(shop.ask(2, 6379, "-n 15 set hello world"), "OK");
     shop.kill(3);
     let old = shop.password();
-    shop.tool("password shop").must();
-    shop.tool("password shop").must();
+    shop.must("password shop");
+    shop.must("password shop");
     assert_eq!([shop.ask(1, 6379, "ping"), shop.ask(2, 6379, &format!("auth {old}"))], ["PONG", "OK"]);
-    shop.tool("password shop --end-old").must();
+    shop.must("password shop --end-old");
     shop.start(3);
     shop.await_health("3 nodes");
     assert!((1..=3).all(|host| shop.ask(host, 6379, &format!("auth {old}")).starts_with("WRONGPASS")));
@@ -55,7 +55,7 @@ fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_
 
     assert!(shop.read("host1/quorate.conf").contains("dir $CONFIG_DIR\n"));
     assert!(shop.tool("status --tls --cacert shop/ca.crt #.1:6379").said().contains("3 nodes"));
-    shop.tool("cluster backup --tls --cacert shop/ca.crt #.1:6380 backup").must();
+    shop.must("cluster backup --tls --cacert shop/ca.crt #.1:6380 backup");
     let without_tls = shop.tool("cluster backup #.1:6380 other").said();
     assert!(without_tls.contains("AUTH") && !without_tls.contains("AUTH new"), "{without_tls}");
 

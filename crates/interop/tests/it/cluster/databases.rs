@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::{join, shares};
-use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, cluster, side_by_side, tool};
+use quorate_interop::cluster::shares;
+use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_data, await_that, cluster, side_by_side, tool};
 use quorate_stdx::Rng;
 
 /// The slot of the tag `{b}`, which the first node owns.
@@ -60,7 +60,7 @@ fn work(nodes: &[Server], mut counters: Counters, traffic: &Traffic) -> Counters
 /// Moves a slot under writes, from a node of the first make to one of the second. Each has a replica of the other make.
 fn migrate(makes: [Make; 2]) {
     let Some(started) = [0, 1, 1, 0].map(|at| start(makes[at], "4")).into_iter().collect() else { return };
-    let nodes = join(started, &shares(2));
+    let nodes = Hosts::join(started, &shares(2));
     let mut counters = Counters::new();
     // Database 2 gets its first key during the migration.
     for db in [0, 1, 3] {
@@ -106,7 +106,7 @@ fn a_slot_moves_to_and_from_valkey_with_all_databases() {
 
 #[test]
 fn no_request_uses_two_databases_while_its_slot_moves_key_by_key() {
-    let nodes = join([(); 2].map(|()| start(Make::Ours, "2").unwrap()).into(), &shares(2));
+    let nodes = Hosts::join([(); 2].map(|()| start(Make::Ours, "2").unwrap()).into(), &shares(2));
     let mut client = nodes[0].connect();
     client.order(&format!("SET {{b}}key zero; CLUSTER SETSLOT {SLOT} MIGRATING {}; MULTI", nodes[1].id()));
     assert_eq!(client.ask("SELECT 1; INCR {b}key"), "QUEUED; QUEUED");
@@ -137,7 +137,7 @@ fn an_import_or_a_migration_keeps_the_databases_or_changes_nothing() {
         assert_eq!(connect(&source, db).ask(&format!("SET {key} {db}")), "OK");
     }
     let import = |databases: [&str; 2]| {
-        let nodes = join(databases.map(|databases| start(Make::Ours, databases).unwrap()).into(), &shares(2));
+        let nodes = Hosts::join(databases.map(|databases| start(Make::Ours, databases).unwrap()).into(), &shares(2));
         let said = tool(&format!("cluster import {} --from {} --yes", nodes[0].address(), source.address())).said();
         (nodes, said)
     };

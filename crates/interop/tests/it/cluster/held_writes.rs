@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_that, cluster, side_by_side};
+use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_that, side_by_side};
 
 fn takes_writes(server: &Server) -> bool {
     let client = Client::connect(server.address(), Duration::from_millis(200));
@@ -52,8 +52,7 @@ fn the_stream_stands_still_and_nothing_is_evicted_while_writes_are_held() {
 
 /// Our primary with all slots, and a real replica; `None` if Redis is not installed.
 fn pair() -> Option<[Server; 2]> {
-    let started = vec![cluster::start(Make::Ours, &[])?, cluster::start(Make::Redis, &[])?];
-    let nodes = cluster::join(started, &["0 16383"]);
+    let nodes = Hosts::mixed(&[Make::Ours, Make::Redis], &["0 16383"], &[])?;
     // The primary ignores the wish for a failover before it knows its replica.
     nodes.await_agreement();
     nodes.servers.try_into().ok()

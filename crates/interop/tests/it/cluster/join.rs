@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_interop::cluster::{ask_owner, form, node, slot};
+use quorate_interop::cluster::{ask_owner, node, slot};
 use quorate_interop::writers::{Plan, Writers};
 use quorate_interop::{
     Hosts, Make, Server, assert_in_time, await_data, await_that, free_port, is_measurement, memory_of, side_by_side,
@@ -97,7 +97,7 @@ fn two_clusters_stay_apart_whoever_meets_whom() {
 
 #[test]
 fn a_replica_copies_nothing_from_another_node_at_the_address_of_its_primary() {
-    let mut nodes = form(Make::Ours, ["0 16383"]).unwrap();
+    let mut nodes = Hosts::of_make(Make::Ours, &["0 16383"]).unwrap();
     let replica = nodes.pop().unwrap();
     let primary = nodes.pop().unwrap();
     replica.order("CONFIG SET replica-refuse-empty-primary no");

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 use quorate_interop::cluster::{keys_in, shares, slot};
 use quorate_interop::writers::{Plan, Writers};
-use quorate_interop::{Hosts, Make, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, cluster, setting};
+use quorate_interop::{Hosts, Make, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, setting};
 
 use super::migration::{await_state, has_reached};
 use super::{redis_cli, reshard};
@@ -81,8 +81,7 @@ fn slots_move_under_load_and_no_write_is_lost() {
 }
 
 fn by_redis_cli(keys: &[String], ours: Duration) {
-    let Some(started) = (0..2).map(|_| cluster::start(Make::Redis, &[])).collect() else { return };
-    let nodes = cluster::join(started, &shares(2));
+    let Some(nodes) = Hosts::mixed(&[Make::Redis; 2], &shares(2), &[]) else { return };
     fill(&nodes[0], keys);
     let begun = Instant::now();
     redis_cli(&reshard(&nodes[0], &nodes[1], SLOTS.into())).must();

@@ -1,7 +1,7 @@
 //! Tests slots that an operator moves key by key while a primary fails or the tool dies. Also tests shards that join
 //! another one just before its primary fails. No key may be lost, and every slot must be served.
 
-use quorate_interop::cluster::{form, keys_in};
+use quorate_interop::cluster::keys_in;
 use quorate_interop::harness::fault::Fault;
 use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, shown, side_by_side};
 
@@ -113,7 +113,7 @@ fn a_slot_goes_to_a_node_with_a_lower_epoch_when_both_are_told() {
 /// A shard with many writes joins one with few, whose primary fails before the new replicas have synced. Their offsets
 /// are greater, but they belong to other data.
 fn merge_and_fail(fault: Fault) {
-    let mut nodes = form(Make::Ours, ["0 5460", "5461 10922", "10923 16382", "16383 16383"]).unwrap();
+    let mut nodes = Hosts::of_make(Make::Ours, &["0 5460", "5461 10922", "10923 16382", "16383 16383"]).unwrap();
     let few = "{b}few";
     let many = keys_in(16383..16384).next().unwrap();
     nodes[0].order(&format!("SET {few} 1"));

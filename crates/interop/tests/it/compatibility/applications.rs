@@ -23,9 +23,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use quorate_interop::local::Local;
 use quorate_interop::peers::{BackgroundWriter, node, python};
-use quorate_interop::{Talk, Traffic, await_that, connect, fake, items, localhost, shown, try_ask};
+use quorate_interop::{Hosts, Talk, Traffic, await_that, connect, fake, items, localhost, shown, try_ask};
 use redis::{ConnectionLike, RedisResult};
 
 const PAGES: &str =
@@ -66,7 +65,7 @@ fn note(log: &Path, line: &str) {
 }
 
 /// Runs `faults` while the clients of all libraries work. Each must do some steps before and afterwards.
-fn outlast(local: &Local, strategy: &str, ports: &[u16], faults: impl FnOnce(&Logs)) {
+fn outlast(local: &Hosts, strategy: &str, ports: &[u16], faults: impl FnOnce(&Logs)) {
     outlast_at(local.place(), "127.0.0.1", strategy, ports, faults);
 }
 
@@ -209,15 +208,15 @@ fn figure(port: u16, name: &str) -> Option<u64> {
     quorate_interop::field(&try_ask(localhost(port), "INFO replication"), name).parse().ok()
 }
 
-fn chaos(local: &Local, fault: &str, port: u16) {
+fn chaos(local: &Hosts, fault: &str, port: u16) {
     local.must(&format!("chaos {fault} {port}"));
 }
 
 #[test]
 fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
-    let local = Local::up("replication --durable");
-    let primary = local.ports.base;
-    let replicas = [local.ports.base + 1, local.ports.base + 2];
+    let local = Hosts::up("replication --durable");
+    let primary = local.first_port();
+    let replicas = [local.first_port() + 1, local.first_port() + 2];
     let target = Arc::new(AtomicU16::new(primary));
     outlast(&local, "primary", &[proxy(Arc::clone(&target))], |logs| {
         // Writes that are under way end with UNCOMMITTED, and later ones with NOREPLICAS.
@@ -240,18 +239,18 @@ fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
 
 #[test]
 fn under_sentinels_the_code_outlasts_a_failover() {
-    let local = Local::up("sentinel --durable");
-    outlast(&local, "sentinels", &[1000, 1001, 1002].map(|offset| local.ports.base + offset), |_| {
+    let local = Hosts::up("sentinel --durable");
+    outlast(&local, "sentinels", &[1000, 1001, 1002].map(|offset| local.first_port() + offset), |_| {
         let primary =
-            items(&connect(local.ports.base + 1000).reply("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"))[1].clone();
+            items(&connect(local.first_port() + 1000).reply("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"))[1].clone();
         chaos(&local, "kill", shown(&primary).parse().unwrap());
     });
 }
 
 #[test]
 fn in_a_cluster_the_code_outlasts_a_failover() {
-    let local = Local::up("cluster --durable");
-    let ports: Vec<u16> = (local.ports.base..).take(6).collect();
+    let local = Hosts::up("cluster --durable");
+    let ports: Vec<u16> = (local.first_port()..).take(6).collect();
     outlast(&local, "cluster", &ports, |_| {
         let serves = |port: &&u16| try_ask(localhost(**port), &format!("GET {TAG}:rust")).parse::<u64>().is_ok();
         await_that("a node serves the counters", || ports.iter().any(|port| serves(&port)));
@@ -261,8 +260,8 @@ fn in_a_cluster_the_code_outlasts_a_failover() {
 
 #[test]
 fn the_locks_of_all_libraries_exclude_each_other_and_outlast_a_server() {
-    let local = Local::up("redlock");
-    let ports: Vec<u16> = (local.ports.base..).take(5).collect();
+    let local = Hosts::up("redlock");
+    let ports: Vec<u16> = (local.first_port()..).take(5).collect();
     outlast(&local, "locks", &ports, |_| chaos(&local, "kill", ports[0]));
 }
 

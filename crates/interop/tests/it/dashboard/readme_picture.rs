@@ -2,8 +2,7 @@
 //! `UPDATE_DOCS=1`, it writes the README's picture, after some minutes of load that fill the charts.
 
 use quorate_interop::browser::Browser;
-use quorate_interop::local::Local;
-use quorate_interop::{Process, free_port, localhost, quorate, repository};
+use quorate_interop::{Hosts, Process, free_port, localhost, quorate, repository};
 
 use super::views::{await_points, load};
 
@@ -36,7 +35,7 @@ fn the_first_screen_shows_one_shard_healthy_degraded_and_after_a_failover() {
     let Some(browser) = Browser::start(1440, 928) else { return };
     let port = free_port();
     let plain_port = free_port();
-    let local = Local::up(&format!("--dashboard {port} --plain-port {plain_port}"));
+    let local = Hosts::up(&format!("--dashboard {port} --plain-port {plain_port}"));
     browser.open(&format!("http://127.0.0.1:{port}/"));
     await_screen(&browser, "healthy", 3);
     browser.await_count(".host progress", 6);

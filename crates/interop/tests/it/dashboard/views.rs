@@ -284,7 +284,7 @@ const READABLE: &str = "
 #[test]
 fn a_cluster_at_work_is_readable_on_a_desktop_and_a_phone() {
     let Some(browser) = Browser::start(1440, 1000) else { return };
-    let Some(nodes) = cluster::form(Make::Ours, EVEN) else { return };
+    let Some(nodes) = Hosts::of_make(Make::Ours, &EVEN) else { return };
     let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
     let mut clients = load(nodes[0].address());
     browser.open(&dashboard.url());

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::cluster::{join, shares};
+use quorate_interop::cluster::shares;
 use quorate_interop::faults::SlowDisk;
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
@@ -156,7 +156,7 @@ fn cluster(disk: &SlowDisk, options: &str) -> Hosts {
         let node = cluster::lone(&Vec::from_iter(options.split(' ')));
         if index == 0 { node.under(disk.prefix()) } else { node }
     };
-    let nodes = join((0..6).map(start).collect(), &shares(3));
+    let nodes = Hosts::join((0..6).map(start).collect(), &shares(3));
     await_that("the first shard takes writes", || nodes[0].ask(&format!("SET {KEY} kept")) == "OK");
     await_saved(&nodes, " cluster ");
     nodes

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::certificates::Authority;
-use quorate_interop::cluster::{EVEN, join, lone, start};
+use quorate_interop::cluster::{EVEN, lone, start};
 use quorate_interop::fake::{self, EMPTY_SNAPSHOT};
 use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::{Hosts, Make, Ran, Server, Talk, await_that, free_port, quorate, shown, tool};
@@ -112,7 +112,7 @@ fn migrate(servers: &mut Hosts, clients: &Directory, layout: Layout, await_succe
 fn a_redis_cluster_migrates_through_a_failover() {
     let options = ["--enable-debug-command", "yes", "--cluster-node-timeout", "1000"];
     let Some(started) = (0..6).map(|_| start(Make::Redis88, &options)).collect() else { return };
-    let mut servers = join(started, &EVEN);
+    let mut servers = Hosts::join(started, &EVEN);
     let clients = Directory::of(Discovery::Nodes, &servers);
     migrate(&mut servers, &clients, Layout::OneSlot, |servers| servers[3].await_info("role", "master"));
 }

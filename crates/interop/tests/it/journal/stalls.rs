@@ -2,8 +2,7 @@
 
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::Dashboard;
-use quorate_interop::local::Local;
-use quorate_interop::{Ran, Talk, alerts, connect, metrics, peers, tool};
+use quorate_interop::{Hosts, Ran, Talk, alerts, connect, metrics, peers, tool};
 
 #[test]
 fn each_view_shows_the_age_and_its_reason_as_text() {
@@ -56,8 +55,8 @@ fn alerts_judge_each_deployment_by_its_newest_report() {
 
 #[test]
 fn a_primary_hands_over_and_leaves_while_a_backup_stalls() {
-    let local = Local::up("replication");
-    assert_eq!(connect(local.ports.base).ask("JOURNAL REGISTER /b backup 0; JOURNAL REPORT /b 99000 full"), "0; OK");
-    assert_eq!(local.run("status").code, Some(1));
+    let local = Hosts::up("replication");
+    assert_eq!(connect(local.first_port()).ask("JOURNAL REGISTER /b backup 0; JOURNAL REPORT /b 99000 full"), "0; OK");
+    assert_eq!(local.tool("status").code, Some(1));
     local.must("up remove server-1");
 }

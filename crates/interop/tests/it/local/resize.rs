@@ -1,8 +1,7 @@
 //! Tests `quorate up add` and `remove`, the self-forming cluster of `quorate up`, and the views without an address.
 
 use quorate_interop::cluster::{Router, ask_owner};
-use quorate_interop::local::Local;
-use quorate_interop::{Ran, Talk, await_data, await_that, connect, free_port, http, localhost, quorate};
+use quorate_interop::{Hosts, Ran, Talk, await_data, await_that, connect, free_port, http, localhost, quorate};
 use serde_json::Value;
 
 /// The names of all nodes that `quorate status` finds without an address.
@@ -10,8 +9,8 @@ fn names(state: &Value) -> Vec<&str> {
     state["nodes"].as_array().into_iter().flatten().map(|node| node["name"].as_str().unwrap_or("?")).collect()
 }
 
-fn status(local: &Local) -> Value {
-    local.run("status --json").json()
+fn status(local: &Hosts) -> Value {
+    local.tool("status --json").json()
 }
 
 fn fill(port: u16) {
@@ -30,22 +29,22 @@ fn require_keys(port: u16) {
 
 #[test]
 fn a_self_forming_cluster_grows_by_a_shard_and_lets_a_primary_go() {
-    let local = Local::up("cluster --self-forming --nodes 3");
-    let base = local.ports.base;
+    let local = Hosts::up("cluster --self-forming --nodes 3");
+    let base = local.first_port();
     fill(base);
     let said = local.must("up add");
     assert!(said.contains("cluster of 4 shards"), "{said}");
     assert!(said.contains(&format!("server-4 127.0.0.1:{}", base + 3)), "{said}");
-    local.run("up remove server-1").require(0, "cluster of 3 shards");
+    local.tool("up remove server-1").require(0, "cluster of 3 shards");
     assert_eq!(names(&status(&local)), ["server-2", "server-3", "server-4"]);
     require_keys(base + 3);
 }
 
 #[test]
 fn a_primary_of_a_cluster_is_replaced_by_the_replica_that_was_added() {
-    let local = Local::empty();
+    let local = Hosts::for_trial();
     local.try_up("cluster --nodes 3").require(0, "has no replica that could take over");
-    let base = local.ports.base;
+    let base = local.first_port();
     fill(base);
     local.must("up add");
     let primary = status(&local)["nodes"][3]["of"].as_str().unwrap().rsplit_once(':').unwrap().1.to_owned();
@@ -57,8 +56,8 @@ fn a_primary_of_a_cluster_is_replaced_by_the_replica_that_was_added() {
 #[test]
 fn the_primary_of_durable_writes_is_removed_and_the_dashboard_follows() {
     let port = free_port();
-    let local = Local::up(&format!("sentinel --nodes 2 --durable --dashboard {port}"));
-    let base = local.ports.base;
+    let local = Hosts::up(&format!("sentinel --nodes 2 --durable --dashboard {port}"));
+    let base = local.first_port();
     fill(base);
     local.must("up add");
     let said = local.must("up remove server-1");
@@ -68,13 +67,13 @@ fn the_primary_of_durable_writes_is_removed_and_the_dashboard_follows() {
         let state = http::json(port, "/api/state").unwrap_or_default();
         names(&state) == ["server-2", "server-3", "sentinel-1", "sentinel-2", "sentinel-3"]
     });
-    local.run("up remove sentinel-1").require_refusal("sentinel-1 is no server");
+    local.tool("up remove sentinel-1").require_refusal("sentinel-1 is no server");
 }
 
 #[test]
 fn a_replica_that_restarts_follows_the_primary_that_has_replaced_the_removed_one() {
-    let local = Local::empty();
-    let base = local.ports.base;
+    let local = Hosts::for_trial();
+    let base = local.first_port();
     let said = local.try_up("replication -- --maxmemory 64mb").must();
     assert!(said.contains(&format!("Connect with: redis-cli -p {base}\n")), "{said}");
     local.must("up remove server-1");
@@ -83,7 +82,7 @@ fn a_replica_that_restarts_follows_the_primary_that_has_replaced_the_removed_one
     let replica = replica["name"].as_str().unwrap();
     local.must(&format!("chaos kill {replica}"));
     local.must(&format!("chaos heal {replica}"));
-    await_that("both servers are healthy", || local.run("status --quiet").is_ok());
+    local.await_agreement();
     // The new server takes the free name, with the directives of the others.
     assert!(local.must("up add").contains("healthy: 3 nodes"));
     assert_eq!(["maxmemory", "role"].map(|name| connect(base).info(name)), ["67108864", "slave"]);
@@ -91,32 +90,32 @@ fn a_replica_that_restarts_follows_the_primary_that_has_replaced_the_removed_one
 
 #[test]
 fn a_dead_server_is_removed_and_the_last_one_stays() {
-    let local = Local::up("redlock --nodes 2");
+    let local = Hosts::up("redlock --nodes 2");
     local.must("chaos kill server-2");
     local.must("up remove server-2");
-    local.run("up remove server-1").require_refusal("no other server answers");
+    local.tool("up remove server-1").require_refusal("no other server answers");
     assert_eq!(names(&status(&local)), ["server-1"]);
-    let by_address = local.must(&format!("status 127.0.0.1:{}", local.ports.base));
+    let by_address = local.must(&format!("status 127.0.0.1:{}", local.first_port()));
     assert!(by_address.contains("server-1 127.0.0.1:") && by_address.contains("healthy: 1 node,"), "{by_address}");
 }
 
 #[test]
 fn without_an_address_and_a_deployment_the_views_say_what_to_give() {
-    let local = Local::empty();
+    let local = Hosts::for_trial();
     for view in ["status", "top", "dashboard"] {
         for text in &["no deployment in quorate-local", "HOST:PORT"] {
-            local.run(view).require(64, text);
+            local.tool(view).require(64, text);
         }
     }
-    local.run("up sentinel --self-forming").require_refusal("only a cluster");
+    local.tool("up sentinel --self-forming").require_refusal("only a cluster");
 }
 
 #[test]
 fn a_password_among_the_directives_works_with_replicas_sentinels_and_all_tools() {
     const PASSWORD: &str = "p \"w\u{fc}";
     for (strategy, nodes) in [("sentinel", "2"), ("cluster", "3")] {
-        let local = Local::empty();
-        let mut up = quorate(&format!("up {strategy} --nodes {nodes} --port {} --", local.ports.base));
+        let local = Hosts::for_trial();
+        let mut up = quorate(&format!("up {strategy} --nodes {nodes} --port {} --", local.first_port()));
         Ran::of(up.args(["--maxmemory", "64mb", "--requirepass", PASSWORD]).current_dir(local.place())).must();
         local.must("up add");
         local.must("chaos heal server-2");
@@ -125,18 +124,18 @@ fn a_password_among_the_directives_works_with_replicas_sentinels_and_all_tools()
         // Each server gets the directives, also after a restart.
         local.must("chaos kill server-3");
         local.must("chaos heal server-3");
-        for mut client in (local.ports.base..).take(3).map(connect) {
+        for mut client in (local.first_port()..).take(3).map(connect) {
             assert!(client.ask("DBSIZE").starts_with("NOAUTH"));
             client.ask_words(&["AUTH", PASSWORD]);
             assert_eq!(client.ask("CONFIG GET maxmemory"), "[maxmemory 67108864]");
         }
     }
-    Local::empty().run("up cluster -- --dir data").require_refusal("can't share --dir");
+    Hosts::for_trial().tool("up cluster -- --dir data").require_refusal("can't share --dir");
 }
 
 #[test]
 fn a_durable_shard_shrinks_to_one_server_that_takes_writes() {
-    let local = Local::up("replication --nodes 2 --durable");
+    let local = Hosts::up("replication --nodes 2 --durable");
     assert!(local.must("up remove server-2").contains("degraded: 1 node"));
-    fill(local.ports.base);
+    fill(local.first_port());
 }

@@ -2,13 +2,12 @@
 
 use std::process::Command;
 
-use quorate_interop::local::Local;
-use quorate_interop::{Ran, Talk, await_data, await_that, connect};
+use quorate_interop::{Hosts, Ran, Talk, await_data, await_that, connect};
 
 #[test]
 fn a_site_is_cut_off_replaced_fenced_and_becomes_the_standby() {
-    let local = Local::for_two_sites();
-    let [first, second] = [8, 9].map(|offset| local.ports.base + offset);
+    let local = Hosts::for_two_sites();
+    let [first, second] = [8, 9].map(|offset| local.first_port() + offset);
     let up = format!("--sites 2 --plain-port {first} -- --requirepass secret");
     let said = local.try_up(&up).must();
     assert!(said.contains("healthy: 3 nodes, a read-only standby"), "{said}");
@@ -30,7 +29,7 @@ fn a_site_is_cut_off_replaced_fenced_and_becomes_the_standby() {
     run(" link promote ");
     assert_eq!([ask(second, "SET new 1; GET lost"), ask(first, "SET lost 2")], ["OK; nil", "OK"]);
     run(" chaos heal ");
-    await_that("the old site is fenced", || local.run("status").out.contains("link rejoin"));
+    await_that("the old site is fenced", || local.tool("status").out.contains("link rejoin"));
     assert!(ask(first, "SET lost 3").contains("READONLY"));
     run(" link rejoin ");
     await_data("the old site has the new one's data", || ask(first, "MGET early lost new") == "[1 nil 1]");

@@ -4,8 +4,7 @@
 use std::process::Command;
 
 use quorate_interop::harness::runs::in_parallel;
-use quorate_interop::local::Local;
-use quorate_interop::{Ran, binary, is_redis_installed, localhost, repository, try_ask};
+use quorate_interop::{Hosts, Ran, binary, is_redis_installed, localhost, repository, try_ask};
 
 /// The pages use the ports 7000 to 7009 and 8000 to 8009.
 const FIRST: u16 = 7000;
@@ -58,10 +57,10 @@ fn steps(text: &str) -> Vec<Step> {
 
 /// Runs the commands of a page, and `check` after each of them. Returns the directory in which they ran, and their output. No server
 /// runs any more.
-fn follow(text: &str, check: &str) -> (Local, Ran) {
-    let local = Local::empty();
+fn follow(text: &str, check: &str) -> (Hosts, Ran) {
+    let local = Hosts::for_trial();
     std::os::unix::fs::symlink(binary(), local.place().join("quorate")).unwrap();
-    let base = local.ports.base;
+    let base = local.first_port();
     let mut script = "set -ex\n".to_owned();
     for step in steps(text) {
         let mut command = step.script();
@@ -77,7 +76,7 @@ fn follow(text: &str, check: &str) -> (Local, Ran) {
     command.args(["150", "sh", "-c", &script]).env("PATH", path).env_remove("REDISCLI_AUTH");
     let ran = Ran::of(command.current_dir(local.place()));
     // The servers must end even if a command has failed.
-    local.run("down --delete");
+    local.tool("down --delete");
     for port in [base, base + 1000] {
         drop(try_ask(localhost(port), "SHUTDOWN NOSAVE"));
     }

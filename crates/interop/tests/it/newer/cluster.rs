@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_interop::Make::Ours;
-use quorate_interop::cluster::{EVEN, join};
+use quorate_interop::cluster::EVEN;
 use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, cluster, is_redis_installed, side_by_side};
 
 /// Forms a cluster in which the first three nodes have a third of the slots each. A further node follows the one three places before
@@ -14,7 +14,7 @@ fn form(makes: &[Make], options: &[&str]) -> Option<Hosts> {
         let options = format!("--cluster-node-timeout 2000 {}", options.get(index).unwrap_or(&""));
         cluster::start(*make, &Vec::from_iter(options.split_whitespace()))
     };
-    Some(join(makes.iter().enumerate().map(start).collect::<Option<_>>()?, &EVEN))
+    Some(Hosts::join(makes.iter().enumerate().map(start).collect::<Option<_>>()?, &EVEN))
 }
 
 #[test]

@@ -13,7 +13,7 @@ fn is_stuck(replica: &Server) -> bool {
 /// A cluster of two primaries with these options. The first owns [`SLOT`].
 fn form(make: Make, options: [&[&str]; 2]) -> Option<[Server; 2]> {
     let started = options.into_iter().map(|options| cluster::start(make, options)).collect::<Option<_>>()?;
-    cluster::join(started, &["0 8000", "8001 16383"]).servers.try_into().ok()
+    Hosts::join(started, &["0 8000", "8001 16383"]).servers.try_into().ok()
 }
 
 fn valkey_with_databases(counts: [&str; 2]) -> Option<[Server; 2]> {

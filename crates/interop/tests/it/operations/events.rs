@@ -2,22 +2,21 @@
 
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::Dashboard;
-use quorate_interop::local::Local;
-use quorate_interop::{Process, Talk, await_data, await_that, connect, free_port, localhost, quorate, try_ask};
+use quorate_interop::{Hosts, Process, Talk, await_data, await_that, connect, free_port, localhost, quorate, try_ask};
 
 /// Tools find the hosts behind a proxy, and its healthy start has no warning.
-fn visit_through_proxy(local: &Local) {
+fn visit_through_proxy(local: &Hosts) {
     let port = free_port();
     let log = local.place().join("proxy.log");
     // The hosts have other addresses than this seed, so the proxy closes its first link.
-    let mut command = quorate(&format!("proxy localhost:{} --listen 127.0.0.1:{port}", local.ports.base));
+    let mut command = quorate(&format!("proxy localhost:{} --listen 127.0.0.1:{port}", local.first_port()));
     let _proxy = Process::start(command.stdout(std::fs::File::create(&log).unwrap()));
     await_data("the proxy has the key", || try_ask(localhost(port), "GET hello") == "world");
     // The hosts hear of the proxy's new link with its next report.
-    let status = || local.run(&format!("status 127.0.0.1:{port}"));
+    let status = || local.tool(&format!("status 127.0.0.1:{port}"));
     await_that("the store is healthy", || status().is_ok());
     status().require(0, "3 nodes");
-    local.run(&format!("cluster leave 127.0.0.1:{port} --yes")).require_refusal("is a proxy");
+    local.tool(&format!("cluster leave 127.0.0.1:{port} --yes")).require_refusal("is a proxy");
     let log = std::fs::read_to_string(log).unwrap();
     assert!(log.contains("Requests go to") && !log.contains("no longer needed"), "{log}");
 }
@@ -25,7 +24,7 @@ fn visit_through_proxy(local: &Local) {
 #[test]
 fn a_night_is_told_by_names_after_all_hosts_have_restarted() {
     let port = free_port();
-    let local = Local::up(&format!("--plain-port {port}"));
+    let local = Hosts::up(&format!("--plain-port {port}"));
     let events = || local.must("events quorate-local --since 1h");
     let await_key = || await_data("the address has the key", || try_ask(localhost(port), "GET hello") == "world");
     connect(port).order("SET hello world");
@@ -37,10 +36,10 @@ fn a_night_is_told_by_names_after_all_hosts_have_restarted() {
         let (name, _) = said.split_once(' ').unwrap();
         await_key();
         await_that("one host is one problem", || {
-            local.run("status quorate-local --timeout 1s").out.ends_with("one problem. Reads and writes work\n")
+            local.tool("status quorate-local --timeout 1s").out.ends_with("one problem. Reads and writes work\n")
         });
         local.must(&format!("chaos heal {name}"));
-        await_that("the trial is healthy", || local.run("status").is_ok());
+        local.await_agreement();
         wanted.push(format!("took over from {name}, {cause}"));
     }
     let mut admin = connect(port);
@@ -63,7 +62,7 @@ fn a_night_is_told_by_names_after_all_hosts_have_restarted() {
 
     let Some(browser) = Browser::start(1440, 1100) else { return };
     let directory = local.place().join("quorate-local");
-    let dashboard = Dashboard::watch(&[localhost(local.ports.base)], &["--dir", directory.to_str().unwrap()]);
+    let dashboard = Dashboard::watch(&[localhost(local.first_port())], &["--dir", directory.to_str().unwrap()]);
     browser.open(&dashboard.url());
     for text in &wanted {
         browser.await_text("#timeline", text);

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_interop::cluster::{addresses, join, shares};
+use quorate_interop::cluster::{addresses, shares};
 use quorate_interop::dashboard::Dashboard;
 use quorate_interop::harness::runs::in_parallel;
 use quorate_interop::metrics::{self, server};
@@ -238,7 +238,7 @@ fn orphaned_slot() -> Vec<Server> {
 
 /// A shard with this number of nodes.
 fn cluster(count: usize) -> Vec<Server> {
-    join((0..count).map(|_| node()).collect(), &shares(1)).servers
+    Hosts::join((0..count).map(|_| node()).collect(), &shares(1)).servers
 }
 
 /// Adds Sentinels to a primary and its replicas, and waits until all know each other.

@@ -75,7 +75,7 @@ fn our_sentinels_and_servers_are_told_as_they_are() {
 }
 
 fn tell_the_truth_about_a_cluster(make: Make) {
-    let Some(mut nodes) = cluster::form(make, cluster::EVEN) else { return };
+    let Some(mut nodes) = Hosts::of_make(make, &cluster::EVEN) else { return };
     for node in &nodes {
         await_facts(node, "every node reports a healthy deployment", |code, facts| {
             (code, count(facts, "up")) == (0, 6) && facts["groups"][0]["shards"].as_array().unwrap().len() == 3
@@ -196,7 +196,7 @@ fn a_server_hands_its_place_over_before_it_is_stopped() {
     let all = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 3], "").unwrap();
     hand_over(all.servers[0].address()).require(0, "SENTINEL FAILOVER mymaster");
     assert_eq!(all.await_successor(all.servers[0].port()), 1);
-    let nodes = cluster::form(Make::Ours, cluster::EVEN).unwrap();
+    let nodes = Hosts::of_make(Make::Ours, &cluster::EVEN).unwrap();
     hand_over(nodes[0].address()).require(0, "CLUSTER FAILOVER");
     assert_eq!(nodes[0].info("role"), "slave");
     hand_over(localhost(free_port())).require(1, "connection refused");

@@ -5,10 +5,9 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use quorate_interop::local::Local;
 use quorate_interop::{
-    Make, Process, Ran, Server, await_that, binary, free_port, localhost, peers, quorate, repository, signal, tool,
-    try_ask,
+    Hosts, Make, Process, Ran, Server, await_that, binary, free_port, localhost, peers, quorate, repository, signal,
+    tool, try_ask,
 };
 
 use super::read;
@@ -56,8 +55,8 @@ fn the_image_runs_every_command() {
 
 #[test]
 fn a_container_with_a_deployment_lasts_until_it_is_stopped() {
-    let local = Local::empty();
-    let mut run = docker_run(local.place(), &format!("up redlock --nodes 2 --port {}", local.ports.base));
+    let local = Hosts::for_trial();
+    let mut run = docker_run(local.place(), &format!("up redlock --nodes 2 --port {}", local.first_port()));
     crate::local::require_end_by_signal(&local, &mut run, "-TERM");
 }
 
@@ -164,8 +163,8 @@ fn each_lasting_command_reaps_orphans_as_the_first_process() {
 
 #[test]
 fn a_deployment_in_the_foreground_reaps_a_node_that_was_killed() {
-    let local = Local::empty();
-    let mut run = docker_run(local.place(), &format!("up redlock --nodes 2 --port {}", local.ports.base));
+    let local = Hosts::for_trial();
+    let mut run = docker_run(local.place(), &format!("up redlock --nodes 2 --port {}", local.first_port()));
     let mut up = Process::start(run.stdout(Stdio::piped()));
     let mut lines = BufReader::new(up.stdout.take().unwrap()).lines().map_while(Result::ok);
     assert!(lines.any(|line| line == "Ctrl+C stops all nodes"), "the command has ended");

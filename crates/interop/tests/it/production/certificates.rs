@@ -65,7 +65,7 @@ fn hosts_replace_expired_certificates_by_themselves_and_refuse_those_of_others()
     }
     shop.await_health("3 nodes");
 
-    shop.tool("init other --hosts #.1 #.2 #.3").must();
+    shop.must("init other --hosts #.1 #.2 #.3");
     copy_identity(&shop, "other/#.1/node", "host1/node");
     copy_identity(&shop, "host3/node", "host2/node");
     for (host, reason) in [(1, "no CA in ca.crt"), (2, "is not for")] {

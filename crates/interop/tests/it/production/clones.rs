@@ -62,7 +62,7 @@ pub(crate) fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_o
     assert!(refusal.ends_with(&advice.to_string()), "{refusal}");
     let line = between(&refusal, "run quorate ", "\n").replace("DIRECTORY", "shop").replace("HOST...", "#.1 #.2 #.3");
     assert!(staging.tool(&line.replace("host12", "host2")).said().contains("a server runs in this directory"));
-    staging.tool(&line).must();
+    staging.must(&line);
     assert!(staging.tool(&line).said().contains("nothing is overwritten"));
     staging.start_all(1..=3);
     staging.roles();

@@ -43,7 +43,7 @@ impl Compose {
             // The hosts share one network here.
             let word = word.replace("--metrics-bind 0.0.0.0", &format!("--metrics-bind {service}"));
             let word = word.replace("0.0.0.0", "db4").replace("db", &format!("{}.", self.shop.network));
-            let setup = self.shop.place.path().to_str().unwrap();
+            let setup = self.shop.place().to_str().unwrap();
             shell.arg(word.replace("/setup", setup).replace("/hosts", &format!("{setup}/hosts")));
         }
         shell

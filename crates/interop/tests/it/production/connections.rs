@@ -212,7 +212,7 @@ fn a_pipeline_with_transactions_gets_the_replies_of_one_server_through_faults() 
     };
     let mut clients = Traffic::during(1, compare, |_| {
         for _ in 0..2 {
-            shop.tool("handover shop").must();
+            shop.must("handover shop");
             let [primary, ..] = shop.roles();
             shop.suffer(&Fault::Kill(primary), || assert_eq!(proxy.log_in(&password).ask("DEL nothing"), "0"));
             shop.roles();

@@ -37,7 +37,7 @@ fn init_keeps_secrets_private_overwrites_nothing_and_leaves_nothing_after_a_fail
         shop.tool(&format!("init {line}")).require_refusal(error);
     }
     assert_eq!(read(), before);
-    assert_eq!((fs::read_dir(shop.place.path()).unwrap().count(), shop.path("shop/db4").exists()), (1, false));
+    assert_eq!((fs::read_dir(shop.place()).unwrap().count(), shop.path("shop/db4").exists()), (1, false));
 }
 
 #[test]
@@ -60,9 +60,9 @@ fn the_printed_steps_work_with_a_space_and_a_quote_in_the_path() {
 #[test]
 fn a_former_standby_that_gets_a_standby_begins_as_the_source() {
     let shop = Hosts::empty();
-    shop.tool("init east --hosts #.1 #.2 #.3").must();
-    shop.tool("init west --hosts #.4 #.5 #.6 --standby-of east").must();
-    shop.tool("init north --hosts #.7 #.8 #.9 --standby-of west").must();
+    shop.must("init east --hosts #.1 #.2 #.3");
+    shop.must("init west --hosts #.4 #.5 #.6 --standby-of east");
+    shop.must("init north --hosts #.7 #.8 #.9 --standby-of west");
     assert!(shop.read("west/link/link.json").contains(r#""first_role": "source""#));
     assert!(shop.read("west/link/link.json").contains(&format!(r#""peer": "{}.7:7400""#, shop.network)));
 }
@@ -70,13 +70,13 @@ fn a_former_standby_that_gets_a_standby_begins_as_the_source() {
 #[test]
 fn the_directories_follow_the_password_the_certificates_and_the_hosts() {
     let mut shop = written("");
-    shop.tool("init west --hosts #.11 #.12 #.13 --standby-of shop").must();
+    shop.must("init west --hosts #.11 #.12 #.13 --standby-of shop");
     for host in 1..=3 {
         start_copy(&mut shop, host);
     }
     shop.await_health("sync set of 3");
     let old_password = shop.password();
-    shop.tool("password shop").must();
+    shop.must("password shop");
     assert_eq!(shop.run("grep", &format!("-rl {old_password} shop")).out, "");
 
     shop.init("--add #.4 #.5");
@@ -195,11 +195,11 @@ fn no_version_of_the_config_file_ends_or_revives_a_password() {
         shop.ask(1, 6380, &format!("auth {old}")) == "OK"
     };
     shop.roles();
-    shop.tool("password shop").must();
+    shop.must("password shop");
     await_that("the host has saved it", || shop.path("host1/shared-settings.conf").exists());
     let newest = shop.read("shop/#.1/quorate.conf");
     assert!(accepts_old_with(&mut shop, &newest));
-    shop.tool("password shop --end-old").must();
+    shop.must("password shop --end-old");
     assert_eq!(shop.ask(1, 6379, "config rewrite"), "OK");
     assert!(!accepts_old_with(&mut shop, &original));
 }

@@ -13,7 +13,6 @@ use std::time::Duration;
 use quorate_interop::examples::{ALL, Example, await_steps, build, take_findings};
 use quorate_interop::harness::are_possible;
 use quorate_interop::harness::fault::{Fault, between};
-use quorate_interop::local::Local;
 use quorate_interop::{
     Hosts, Talk, assert_in_time, connect, is_redis_installed, items, localhost, setting, shown, try_ask,
 };
@@ -156,9 +155,9 @@ fn as_cluster_clients_the_examples_outlast_a_failover_of_a_store() {
     outlast_at_a_store("cluster", 6380);
 }
 
-fn up(strategy: &str, directives: &str) -> Local {
+fn up(strategy: &str, directives: &str) -> Hosts {
     let options = std::env::var("QUORATE_UP").unwrap_or_default();
-    Local::up(&format!("{strategy} {options} {directives}"))
+    Hosts::up(&format!("{strategy} {options} {directives}"))
 }
 
 fn addresses(first_port: u16, count: usize) -> Vec<String> {
@@ -170,7 +169,7 @@ fn the_examples_outlast_a_failover_under_sentinels() {
     let Some(mut programs) = chosen().and_then(Programs::build) else { return };
     // Spring Session switches the events on only at the primary that it finds at its start.
     let local = up("sentinel", "-- --notify-keyspace-events Egx");
-    let sentinel = local.ports.base + 1000;
+    let sentinel = local.first_port() + 1000;
     let primary = shown(&items(&connect(sentinel).reply("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"))[1]);
     let examples = programs.start("sentinel", &addresses(sentinel, 3), None);
     outlast(examples, || drop(local.must(&format!("chaos kill {primary}"))));
@@ -181,8 +180,8 @@ fn the_examples_outlast_a_failover_in_a_cluster() {
     let Some(mut programs) = chosen().and_then(Programs::build) else { return };
     let local = up("cluster", "");
     let is_primary = |port: &u16| try_ask(localhost(*port), "INFO replication").contains("role:master");
-    let primary = (local.ports.base..).take(6).find(is_primary).unwrap();
-    let examples = programs.start("cluster", &addresses(local.ports.base, 6), None);
+    let primary = (local.first_port()..).take(6).find(is_primary).unwrap();
+    let examples = programs.start("cluster", &addresses(local.first_port(), 6), None);
     outlast(examples, || drop(local.must(&format!("chaos kill {primary}"))));
 }
 
@@ -191,7 +190,7 @@ fn majority_locks_outlast_two_of_five_independent_servers() {
     let names = vec!["redisson-redlock".to_owned(), "goredis".to_owned()];
     let Some(mut programs) = chosen().and_then(|_| Programs::build(names)) else { return };
     let local = up("redlock", "");
-    let examples = programs.start("independent", &addresses(local.ports.base, 5), None);
+    let examples = programs.start("independent", &addresses(local.first_port(), 5), None);
     require_exclusion(&outlast(examples, || {
         local.must("chaos kill server-1");
         local.must("chaos kill server-2");

@@ -142,7 +142,7 @@ fn links_of_other_deployments_share_a_file_with_the_secret() {
 
 fn start_link(shop: &Hosts, site: &str, host: usize) -> Process {
     let line = format!("link serve {site}/link --listen {}.{host}:7400", shop.network);
-    Process::start(quorate(&line).current_dir(shop.place.path()))
+    Process::start(quorate(&line).current_dir(shop.place()))
 }
 
 #[track_caller]
@@ -158,7 +158,7 @@ fn await_readiness(shop: &Hosts) {
 #[test]
 fn two_sites_lose_the_hosts_of_their_links_switch_switch_back_and_survive_a_power_failure_and_the_loss_of_one() {
     let Some(mut shop) = written_for_cli("") else { return };
-    shop.tool("init west --hosts #.4 #.5 #.6 --standby-of shop").must();
+    shop.must("init west --hosts #.4 #.5 #.6 --standby-of shop");
 
     shop.start_all(1..=6);
     shop.await_write(1, "set first 1");
@@ -195,12 +195,12 @@ fn two_sites_lose_the_hosts_of_their_links_switch_switch_back_and_survive_a_powe
 
     drop(east_link);
     shop.kill_together(&[2, 3]);
-    shop.tool("link promote west/link --yes").must();
+    shop.must("link promote west/link --yes");
     shop.await_write(5, "set promoted 1");
     shop.start_all(2..=3);
     await_that("the old servers are fenced", || shop.ask(2, 6379, "del none").starts_with("READONLY"));
     let _east_link = start_link(&shop, "shop", 3);
     await_that("the old site rejoins", || shop.tool("link rejoin shop/link").is_ok());
     await_readiness(&shop);
-    assert!(shop.tool("link verify shop/link").must().contains("No differences: 6 keys"));
+    assert!(shop.must("link verify shop/link").contains("No differences: 6 keys"));
 }

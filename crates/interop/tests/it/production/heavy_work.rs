@@ -189,8 +189,8 @@ fn leaked_connections_keep_out_neither_nodes_nor_tools() {
     application.order("SET order sent");
     shop.start(primary);
     await_that("status reaches all hosts", || shop.tool("status #.1:6380").out.contains("sync set of 3"));
-    shop.tool("cluster backup #.1:6380 backup").must();
-    shop.tool("password shop").must();
+    shop.must("cluster backup #.1:6380 backup");
+    shop.must("password shop");
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn a_recovery_prefers_the_whole_replica_to_a_primary_with_a_cut_log() {
     for host in [primary, replica] {
         await_that("three hosts are missed", || shop.ask(host, 6380, "cluster nodes").matches("fail").count() >= 3);
     }
-    shop.tool(&format!("cluster recover host{replica} --yes")).must();
+    shop.must(&format!("cluster recover host{replica} --yes"));
     write(&shop, "probe");
     assert_eq!(shop.ask(1, 6379, "exists acknowledged"), "1");
 }
@@ -100,7 +100,7 @@ fn hosts_that_return_after_a_recovery_join_by_themselves_if_that_loses_nothing()
 
 fn recover_and_start(shop: &mut Hosts, survivor: usize, lost: [usize; 2]) {
     await_that("both are missed", || shop.ask(survivor, 6380, "cluster nodes").matches("fail").count() >= 2);
-    shop.tool(&format!("cluster recover host{survivor} --yes")).must();
+    shop.must(&format!("cluster recover host{survivor} --yes"));
     assert_eq!(shop.ask(survivor, 6379, "set acknowledged 1"), "OK");
     shop.start_all(lost);
 }
@@ -122,8 +122,8 @@ fn emptied_hosts_found_no_second_store_and_admit_no_ended_password() {
     shop.await_health("sync set of 3");
     let old_password = shop.password();
     let old_login = format!("auth {old_password}");
-    shop.tool("password shop").must();
-    shop.tool("password shop --end-old").must();
+    shop.must("password shop");
+    shop.must("password shop --end-old");
     await_that("the last host has saved the change", || {
         let text = fs::read_to_string(shop.path("host3/shared-settings.conf")).unwrap_or_default();
         let last_change = text.lines().rfind(|line| line.starts_with("user default"));

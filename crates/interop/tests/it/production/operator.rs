@@ -62,7 +62,7 @@ pub(super) fn commands(place: &str) -> Vec<String> {
 pub(super) fn shell(shop: &Hosts, line: &str) -> Command {
     let _ = std::os::unix::fs::symlink(binary(), shop.path("quorate"));
     let mut shell = Command::new("sh");
-    shell.args(["-c", &format!("PATH=$PWD:$PATH; {}", shop.expand(line))]).current_dir(shop.place.path());
+    shell.args(["-c", &format!("PATH=$PWD:$PATH; {}", shop.expand(line))]).current_dir(shop.place());
     shell.env_remove("REDISCLI_AUTH").env_remove("QUORATE_AUTH").stdin(Stdio::null());
     shell
 }

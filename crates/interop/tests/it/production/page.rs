@@ -25,7 +25,7 @@ impl Site {
         let shop = Hosts::apart(6);
         let names = String::from_iter((1..=6).map(|host| format!("#.{host} db{host}\n")));
         std::fs::write(shop.path("hosts"), shop.expand(&names)).unwrap();
-        build_package(shop.place.path());
+        build_package(shop.place());
         let mut site = Site { containers: Vec::new(), disks: [(); 3].map(|()| Disk::create().unwrap()), shop };
         site.boot().map(|()| site)
     }
@@ -33,7 +33,7 @@ impl Site {
     /// Only the data directory of a host outlasts its container, so each boot installs the package.
     fn boot(&mut self) -> Option<()> {
         for (disk, host) in self.disks.iter().zip(1..) {
-            let container = self.shop.within(host, || Container::boot_as_host(self.shop.place.path(), &disk.path()))?;
+            let container = self.shop.within(host, || Container::boot_as_host(self.shop.place(), &disk.path()))?;
             container.run("cp /media/hosts /etc/hosts; dpkg --install /media/quorate_*.deb");
             self.containers.push(container);
         }

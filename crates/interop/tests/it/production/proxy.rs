@@ -47,7 +47,7 @@ fn a_connection_keeps_its_state_through_a_handover_and_a_crash() {
     worker.send("SELECT 3; BLPOP jobs 0");
     assert_eq!(worker.hear(), "OK");
 
-    shop.tool("handover shop").must();
+    shop.must("handover shop");
     assert_eq!(client.ask("PUBLISH news first"), "1");
     assert_eq!(subscriber.hear(), "[message news first]");
     let [primary, ..] = shop.roles();

@@ -107,7 +107,7 @@ fn run(shop: &Hosts, line: &str) -> Ran {
 }
 
 fn serve(shop: &Hosts, line: &str, sign: &str) {
-    let script = format!("cd {}; PATH=$PWD:$PATH; {}", shop.place.path().display(), script(shop, line));
+    let script = format!("cd {}; PATH=$PWD:$PATH; {}", shop.place().display(), script(shop, line));
     let mut terminal = PseudoTerminal::start(&shell(shop, &script), (200, 40));
     terminal.await_text(sign);
     if line.starts_with("dashboard") {

@@ -1,7 +1,7 @@
 //! Tests who removes keys, and by which clock: the log gives the same data at any time, only the owner of a slot removes its keys, and
 //! one wrong clock removes none.
 
-use quorate_interop::cluster::{EVEN, join, lone, slot};
+use quorate_interop::cluster::{EVEN, lone, slot};
 use quorate_interop::{Hosts, Make, Server, Talk, await_that, setting, tool};
 
 const DAY: i64 = 86_400_000;
@@ -144,7 +144,7 @@ fn a_new_replica_takes_the_steady_time_of_its_primary() {
 #[test]
 fn a_cluster_outvotes_the_clock_of_a_primary_without_replicas() {
     let node = |offset: i64| lone(&["--cluster-node-timeout", "5000", "--wall-clock-offset", &offset.to_string()]);
-    let nodes = join([-DAY, 0, 0].map(node).into(), &EVEN);
+    let nodes = Hosts::join([-DAY, 0, 0].map(node).into(), &EVEN);
     await_that("the first node knows its skew", || nodes[0].info("clock_skew_ms").starts_with("-86"));
     assert_eq!(nodes[0].ask(KEYS), "OK; 1");
     set_clock(&nodes[0], DAY);

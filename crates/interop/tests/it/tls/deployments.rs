@@ -3,7 +3,7 @@
 
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::certificates::Authority;
-use quorate_interop::cluster::join;
+
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, free_port, is_redis_installed, shown, tool};
 
@@ -68,7 +68,7 @@ pub(crate) fn form(authority: &Authority, makes: &[Make], slots: &[&str]) -> Vec
     };
     let (mut primaries, ports): (Vec<_>, Vec<_>) = makes.iter().filter_map(start).unzip();
     let replicas = primaries.split_off(slots.len());
-    let mut nodes = join(primaries, slots);
+    let mut nodes = Hosts::join(primaries, slots);
     for replica in replicas {
         replica.meet(&nodes[0]);
         replica.replicate(&nodes[slots.len() - 1]);

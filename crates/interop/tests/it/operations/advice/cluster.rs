@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use quorate_advice::{Advice, THIS_SERVER};
-use quorate_interop::cluster::{join, keys_in, lone, shares};
+use quorate_interop::cluster::{keys_in, lone, shares};
 use quorate_interop::{Hosts, Make, Server, await_data, await_that, tool};
 
 use super::{await_advice, await_healthy, await_status, cure, follow, obey};
@@ -14,7 +14,7 @@ const OPTIONS: [&str; 6] = ["--cluster-node-timeout", "2000", "--network-threads
 
 /// The primaries come first.
 fn form(primaries: usize, count: usize) -> Hosts {
-    join((0..count).map(|_| lone(&OPTIONS)).collect(), &shares(primaries))
+    Hosts::join((0..count).map(|_| lone(&OPTIONS)).collect(), &shares(primaries))
 }
 
 /// `status` names the node with the lowest address.

@@ -1,7 +1,7 @@
 //! The numbered commands that `quorate status` plans after an outage.
 
 use quorate_advice::Advice;
-use quorate_interop::cluster::{ask_any, join, shares, start};
+use quorate_interop::cluster::{ask_any, shares};
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{Hosts, Make, Server, await_data, await_that, tool, try_ask};
 use quorate_topology::Address;
@@ -84,7 +84,7 @@ pub(super) fn a_replica_changes_its_sync_set() -> Trouble {
 
 pub(super) fn a_primary_without_its_sync_set_is_replaced() -> Trouble {
     let options = ["--sync-replication", "yes", "--appendonly", "yes", "--appendfsync", "always"];
-    let mut nodes = join((0..3).map(|_| start(Make::Ours, &options).unwrap()).collect(), &shares(1));
+    let mut nodes = Hosts::mixed(&[Make::Ours; 3], &shares(1), &options).unwrap();
     await_that("all are members", || nodes.iter().all(is_complete));
     set(&nodes[0], "kept", "1");
     nodes[0].kill();

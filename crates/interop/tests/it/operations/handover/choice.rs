@@ -1,7 +1,7 @@
 //! Which server takes over, and which ones a Sentinel takes for the same.
 
 use quorate_client::Reply;
-use quorate_interop::{Hosts, Make, Server, Talk, await_that, cluster, is_redis_installed};
+use quorate_interop::{Hosts, Make, Server, Talk, await_that, is_redis_installed};
 
 use super::{SERVER, hand_over, pair, replica_of, sentinel_of, try_hand_over};
 
@@ -29,7 +29,7 @@ fn a_sentinel_knows_a_priority_that_has_just_changed() {
 
 #[test]
 fn a_replica_of_a_cluster_that_must_not_fail_over_is_not_asked() {
-    let nodes = cluster::form(Make::Ours, ["0 16383"]).unwrap();
+    let nodes = Hosts::of_make(Make::Ours, &["0 16383"]).unwrap();
     nodes[1].order("CONFIG SET cluster-replica-no-failover yes");
     await_that("the primary knows it", || nodes[0].ask("CLUSTER NODES").contains("nofailover"));
     try_hand_over(&nodes[0], 60).require(1, "cluster-replica-no-failover");

@@ -41,7 +41,7 @@ fn form_cluster(make: Make, runbook: &Runbook, of_servers: &str) -> Hosts {
         let replication = "cluster-allow-replica-migration no\nrepl-diskless-sync-delay 0";
         Server::configured(make, &format!("{lines}\n{replication}\n{of_servers}"))
     };
-    let mut hosts = cluster::join((0..runbook.host_count()).map(start).collect(), &cluster::EVEN);
+    let mut hosts = Hosts::join((0..runbook.host_count()).map(start).collect(), &cluster::EVEN);
     hosts[1..].rotate_left(2);
     hosts[2].replicate(&hosts[0]);
     hosts[2].await_info("master_port", &hosts[0].port().to_string());

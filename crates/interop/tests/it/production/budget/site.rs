@@ -86,7 +86,7 @@ impl Site {
 
     fn start_tool(&mut self, name: &'static str, line: &str) {
         let mut command = self.containers[name].command(binary());
-        command.args(line.split(' ')).current_dir(self.shop.place.path());
+        command.args(line.split(' ')).current_dir(self.shop.place());
         self.tools.insert(name, Process::logged(&mut command, self.shop.path(&format!("{name}.log"))));
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use super::PATIENT;
 pub use crate::router::Router;
 use crate::{Hosts, Make, Server, Talk as _, await_that, fields, free_port, items, shown, tool};
 
@@ -45,38 +46,57 @@ pub fn node(make: Make) -> Option<Server> {
     start(make, &[&["--cluster-node-timeout", "5000"], threads].concat())
 }
 
-/// Forms a cluster of such nodes: a primary for each element of `slots`, then a replica of each in the same order.
-///
-/// # Panics
-/// If the cluster does not form.
-pub fn form<const N: usize>(make: Make, slots: [&str; N]) -> Option<Hosts> {
-    let started = (0..2 * N).map(|_| node(make)).collect::<Option<_>>()?;
-    Some(join(started, &slots))
-}
-
 /// Equal shares of the slots, as arguments of CLUSTER ADDSLOTSRANGE.
 pub fn shares(primaries: usize) -> Vec<String> {
     let bound = |index: usize| index * 16384 / primaries;
     (0..primaries).map(|index| format!("{} {}", bound(index), bound(index + 1) - 1)).collect()
 }
 
-/// Forms a cluster of running servers. The first ones get `slots`. With N of these, each
-/// further node at `index` follows the one at `index % N`.
-///
-/// # Panics
-/// If the cluster does not form.
-pub fn join(nodes: Vec<Server>, slots: &[impl AsRef<str>]) -> Hosts {
-    let first = (nodes[0].address(), nodes[0].bus_port());
-    let wait = |what: &str, holds: &dyn Fn() -> bool| {
-        await_that(what, holds);
-        Ok(())
-    };
-    let formed = assemble(nodes.len(), slots, first, |index, line| nodes[index].ask(line), wait);
-    formed.unwrap_or_else(|why| panic!("{why}"));
-    Hosts::of(nodes)
+impl Hosts {
+    /// Forms a cluster of running servers. The first ones get `slots`. With N of these, each
+    /// further node at `index` follows the one at `index % N`.
+    pub fn join(nodes: Vec<Server>, slots: &[impl AsRef<str>]) -> Hosts {
+        let first = (nodes[0].address(), nodes[0].bus_port());
+        let wait = |what: &str, holds: &dyn Fn() -> bool| {
+            await_that(what, holds);
+            Ok(())
+        };
+        let formed = assemble(nodes.len(), slots, first, |index, line| nodes[index].ask(line), wait);
+        formed.unwrap_or_else(|why| panic!("{why}"));
+        Hosts::of(nodes)
+    }
+
+    /// Starts a node of each of these makes, and joins them. `None` if a make is not installed.
+    pub fn mixed(makes: &[Make], slots: &[impl AsRef<str>], options: &[&str]) -> Option<Hosts> {
+        Some(Hosts::join(start_all(makes, options)?, slots))
+    }
+
+    /// Joins nodes of [`node`]: a primary for each element of `slots`, then a replica of each.
+    pub fn of_make(make: Make, slots: &[&str]) -> Option<Hosts> {
+        Some(Hosts::join((0..2 * slots.len()).map(|_| node(make)).collect::<Option<_>>()?, slots))
+    }
+
+    /// Joins `primaries` primaries with equal shares of the slots, and `replicas` replicas of each. Waits until they agree.
+    pub fn form(primaries: usize, replicas: usize, options: &[&str]) -> Hosts {
+        let started = (0..primaries * (1 + replicas)).map(|_| lone(options)).collect();
+        Hosts::join(started, &shares(primaries)).agreed()
+    }
+
+    /// Like [`Hosts::form`], with client ports and 16 databases.
+    pub fn cluster(primaries: usize, replicas: usize, options: &[&str]) -> Hosts {
+        Hosts::with_client_ports(primaries, replicas, &[&PATIENT, &["--cluster-databases", "16"], options].concat())
+    }
+
+    /// Like [`Hosts::form`], with client ports in their default settings.
+    pub fn with_client_ports(primaries: usize, replicas: usize, options: &[&str]) -> Hosts {
+        let plain_ports: Vec<u16> = (0..primaries * (1 + replicas)).map(|_| free_port()).collect();
+        let start = |port: &u16| lone(&[&["--plain-port", &port.to_string()], options].concat());
+        let started = plain_ports.iter().map(start).collect();
+        Hosts { plain_ports, ..Hosts::join(started, &shares(primaries)) }.agreed()
+    }
 }
 
-/// Like [`join`], for `count` nodes that run anywhere. `ask` sends a line to a node, and `wait` waits for a condition.
+/// Like [`Hosts::join`], for `count` nodes that run anywhere. `ask` sends a line to a node, and `wait` waits for a condition.
 /// `first` has the address and the bus port of node 0.
 pub(crate) fn assemble(
     count: usize,

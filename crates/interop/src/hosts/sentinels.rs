@@ -54,9 +54,7 @@ impl Hosts {
 
     /// Takes over running Sentinels and their servers, and waits until they agree.
     pub fn under(sentinels: Vec<Server>, servers: Vec<Server>) -> Hosts {
-        let mut hosts = Hosts::of(servers);
-        hosts.sentinels = sentinels;
-        hosts.agreed()
+        Hosts { sentinels, ..Hosts::of(servers) }.agreed()
     }
 
     /// Waits until all Sentinels name the same new primary, and that server leads. `old` is the port of the old one.
