@@ -29,7 +29,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use self::cluster::Router;
 pub use self::store::is_healthy;
 use crate::harness::Lan;
-use crate::harness::fault::Fault;
 use crate::{Server, TIMEOUT, await_that, binary, free_port};
 
 /// It derefs to its servers.
@@ -179,33 +178,16 @@ impl Hosts {
         self.node(host).signal(&format!("-{signal}"));
     }
 
+    /// Like [`Hosts::kill_all`], and starts them again with their files.
+    pub fn restart_all(&mut self) {
+        let hosts = self.hosts();
+        self.kill_together(&hosts);
+        self.start_all(hosts);
+    }
+
     /// The namespaces of [`Hosts::apart`], for clients that work while the test starts and kills hosts.
     pub fn lan(&self) -> Arc<Lan> {
         Arc::clone(self.lan.as_ref().expect("the hosts are apart"))
-    }
-
-    /// Causes a fault of a process or a cable.
-    pub fn cause(&mut self, fault: &Fault) {
-        match fault {
-            Fault::Kill(host) => self.kill(*host),
-            Fault::Pause(host) => self.signal(*host, "STOP"),
-            _ => _ = self.lan().cause(fault).unwrap_or_else(|why| panic!("{why}")),
-        }
-    }
-
-    pub fn heal(&mut self, fault: &Fault) {
-        match fault {
-            Fault::Kill(host) => self.start(*host),
-            Fault::Pause(host) => self.signal(*host, "CONT"),
-            _ => _ = self.lan().heal(fault).unwrap_or_else(|why| panic!("{why}")),
-        }
-    }
-
-    /// Causes a fault until `meanwhile` returns.
-    pub fn suffer(&mut self, fault: &Fault, meanwhile: impl FnOnce()) {
-        self.cause(fault);
-        meanwhile();
-        self.heal(fault);
     }
 
     /// Runs `work` on a host. The sockets, threads and processes that it creates belong to that host.

@@ -1,6 +1,6 @@
 //! Lists all faults that can hit a deployment, and causes and undoes each.
 //!
-//! Faults of processes and cables can also hit [`crate::Hosts`]. The others need a [`Deployment`].
+//! The faults of processes and cables can hit [`Hosts`]. Those of disks and clocks need a [`Deployment`].
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -8,6 +8,7 @@ use quorate_stdx::Rng;
 use rustix::process::Signal;
 
 use super::deployment::Deployment;
+use crate::Hosts;
 
 /// The additional time of an fsync on a slow disk. Two of them fit into a client's timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(80);
@@ -22,6 +23,14 @@ pub enum Fault {
     Kill(usize),
     /// kill -9, and a start at once.
     Restart(usize),
+    /// SIGTERM, and a start at once. Only [`Hosts`] can have this and the next three.
+    CleanRestart(usize),
+    /// Like [`Fault::Kill`], and the host gets an empty directory.
+    LostDirectory(usize),
+    /// Like [`Fault::Kill`], and the host gets other ports.
+    NewAddress(usize),
+    /// Both of these: a new node takes the place of a dead one.
+    Replacement(usize),
     /// The hosts disappear with all that is not safe on a disk.
     PowerOff(Vec<usize>),
     /// SIGSTOP, and SIGCONT later.
@@ -50,6 +59,67 @@ pub enum Fault {
     Failover(usize),
     /// New Sentinels without state replace all others.
     NewSentinels,
+}
+
+impl Hosts {
+    /// Causes a fault until [`Hosts::heal`].
+    pub fn cause(&mut self, fault: &Fault) {
+        match *fault {
+            Fault::Kill(host) => self.kill(host),
+            Fault::Restart(host) => self.start(host),
+            Fault::CleanRestart(host) => {
+                assert!(self[host].shut_down());
+                self.start(host);
+            }
+            Fault::LostDirectory(host) => self.lose_directory(host),
+            Fault::NewAddress(host) => self.lose_address(host),
+            Fault::Replacement(host) => {
+                self.lose_directory(host);
+                self.lose_address(host);
+            }
+            Fault::Pause(host) => self.signal(host, "STOP"),
+            _ => _ = self.lan().cause(fault).unwrap_or_else(|why| panic!("{why}")),
+        }
+    }
+
+    pub fn heal(&mut self, fault: &Fault) {
+        use Fault::{Kill, LostDirectory, NewAddress, Replacement};
+        match *fault {
+            Kill(host) | LostDirectory(host) | NewAddress(host) | Replacement(host) => self.start(host),
+            Fault::Restart(_) | Fault::CleanRestart(_) => {}
+            Fault::Pause(host) => self.signal(host, "CONT"),
+            _ => _ = self.lan().heal(fault).unwrap_or_else(|why| panic!("{why}")),
+        }
+    }
+
+    /// Causes a fault until `meanwhile` returns.
+    pub fn suffer(&mut self, fault: &Fault, meanwhile: impl FnOnce()) {
+        self.cause(fault);
+        meanwhile();
+        self.heal(fault);
+    }
+
+    /// Causes a fault, and undoes it at once.
+    pub fn strike(&mut self, fault: &Fault) {
+        self.suffer(fault, || {});
+    }
+
+    /// The fault of a store's host that a word of `QUORATE_FAULT_KINDS` names.
+    ///
+    /// # Panics
+    /// If there is none.
+    pub fn fault(&self, kind: &str, host: usize) -> Fault {
+        match kind {
+            "kill" => Fault::Kill(host),
+            "restart" => Fault::CleanRestart(host),
+            "freeze" => Fault::Pause(host),
+            "cut" => Fault::Cut(between(host, 0..self.len())),
+            "peers" => Fault::Cut(between(host, self.hosts())),
+            "clients" => Fault::Cut(between(host, [0])),
+            "none" => Fault::Cut(Ends::new()),
+            _ => panic!("QUORATE_FAULT_KINDS has the unknown kind {kind}"),
+        }
+    }
 }
 
 impl Deployment {

@@ -63,13 +63,15 @@ impl Hosts {
         self.servers[host].restart_as(Make::Ours, &Vec::from_iter(options.split_whitespace()));
     }
 
-    /// Gives a host that is killed an empty directory.
-    pub fn lose_directory(&mut self, host: usize) {
+    /// Kills a host, and gives it an empty directory.
+    pub(crate) fn lose_directory(&mut self, host: usize) {
+        self.kill(host);
         self.servers[host] = Server::prepare(self.servers[host].address());
     }
 
-    /// Gives a host that is killed other ports.
-    pub fn lose_address(&mut self, host: usize) {
+    /// Kills a host, and gives it other ports.
+    pub(crate) fn lose_address(&mut self, host: usize) {
+        self.kill(host);
         self.servers[host].address.set_port(free_port());
         self.seeds().bus_ports.remove(&host);
     }

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_interop::cluster::{ask_owner, node, slot};
+use quorate_interop::harness::fault::Fault;
 use quorate_interop::writers::{Plan, Writers};
 use quorate_interop::{
     Hosts, Make, Server, assert_in_time, await_data, await_that, free_port, is_measurement, memory_of, side_by_side,
@@ -66,7 +67,7 @@ fn nodes_find_each_other_again_when_all_have_new_addresses() {
 
     nodes.kill_all();
     for host in 0..7 {
-        nodes.lose_address(host);
+        nodes.cause(&Fault::NewAddress(host));
     }
     nodes.name_seeds(7);
     nodes.start_all(0..7);

@@ -81,13 +81,8 @@ fn the_votes_of_replaced_nodes_do_not_add_up() {
     let mut cluster = Hosts::joined(3, THREE_VOTERS);
     cluster.write(0..20);
     let (primaries, replicas) = cluster.owners_and_others();
-    for (host, keeps_address) in [(replicas[0], false), (primaries[0], true)] {
-        cluster.kill(host);
-        cluster.lose_directory(host);
-        if !keeps_address {
-            cluster.lose_address(host);
-        }
-        cluster.start(host);
+    for (host, fault) in [(replicas[0], Fault::Replacement as fn(_) -> _), (primaries[0], Fault::LostDirectory)] {
+        cluster.strike(&fault(host));
         await_that("the new node follows the primary", || {
             let Some(primary) = cluster.owners_and_others().0.pop() else { return false };
             cluster[host].ask(&format!("CLUSTER REPLICATE {}", cluster[primary].id())) == "OK"
@@ -136,7 +131,7 @@ fn seeds_without_their_directories_join_the_cluster_that_lives() {
     cluster[0].tool(&format!("cluster failover @ {}", cluster[2].id())).must();
     cluster.kill_together(&[0, 1]);
     for host in 0..2 {
-        cluster.lose_directory(host);
+        cluster.cause(&Fault::LostDirectory(host));
     }
     cluster.start_all(0..2);
     await_that("the seeds have a cluster", || (0..2).all(|host| cluster[host].cluster_info("cluster_state") == "ok"));

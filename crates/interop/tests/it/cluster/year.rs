@@ -63,20 +63,11 @@ fn suffer(cluster: &mut Hosts, event: Event, rng: &mut Rng) {
         Event::Grow => cluster.start((0..).find(|host| !hosts.contains(host)).unwrap()),
         Event::Shrink => {
             cluster[other].tool("cluster leave @ --timeout 120").must();
-            cluster.kill(other);
-            cluster.lose_directory(other);
+            cluster.cause(&Fault::LostDirectory(other));
         }
-        Event::LoseDisk | Event::NewAddress | Event::Replace => {
-            let host = if matches!(event, Event::LoseDisk) { any } else { other };
-            cluster.cause(&Fault::Kill(host));
-            if !matches!(event, Event::NewAddress) {
-                cluster.lose_directory(host);
-            }
-            if !matches!(event, Event::LoseDisk) {
-                cluster.lose_address(host);
-            }
-            cluster.heal(&Fault::Kill(host));
-        }
+        Event::LoseDisk => cluster.strike(&Fault::LostDirectory(any)),
+        Event::NewAddress => cluster.strike(&Fault::NewAddress(other)),
+        Event::Replace => cluster.strike(&Fault::Replacement(other)),
         Event::LosePower => {
             cluster.kill_together(&hosts);
             cluster.lose_data(any);

@@ -66,8 +66,7 @@ fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
     await_that("status names all disks", || shop.status().said().matches("its disk is full").count() == 3);
     let large_user = format!("acl setuser app ~{}", "x".repeat(20_000));
     await_that("a change is reported as unsaved", || shop.ask(1, 6379, &large_user).starts_with("MISCONF"));
-    shop.kill_all();
-    shop.start_all(1..=3);
+    shop.restart_all();
     await_data("all hosts serve reads after a restart", || is_readable(&shop));
     await_that("writes are refused", || shop.ask(1, 6379, "set other 2").starts_with("MISCONF"));
 
@@ -184,8 +183,7 @@ fn a_store_writes_its_deleted_files_again_and_reports_what_it_cannot_mend() {
         await_that(&format!("{name} is back"), || homes.iter().all(|home| home.join(name).exists()));
     }
     shop.await_health("sync set of 3");
-    shop.kill_all();
-    shop.start_all(1..=3);
+    shop.restart_all();
     shop.await_reply(1, "get order", "paid");
 
     shop.await_health("sync set of 3");

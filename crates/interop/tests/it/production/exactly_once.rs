@@ -17,7 +17,6 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{ChildStdout, Command, Stdio};
 
 use quorate_interop::harness::are_possible;
-use quorate_interop::harness::fault::{Fault, between};
 use quorate_interop::peers::{node, node_in, python, python_in};
 use quorate_interop::{Hosts, Process, Server, Talk, is_redis_installed, setting};
 use quorate_stdx::Rng;
@@ -59,25 +58,6 @@ fn connections(shop: &Hosts, proxy: Option<&Server>) -> BTreeSet<String> {
 pub(super) fn draw_host(shop: &Hosts, rng: &mut Rng, fits: impl Fn(usize) -> bool) -> usize {
     let count = shop.hosts().len() as u64;
     (0..1000).map(|_| 1 + rng.below(count) as usize).find(|host| fits(*host)).expect("no host fits")
-}
-
-/// The fault lasts until `meanwhile` returns.
-pub(super) fn suffer(shop: &mut Hosts, kind: &str, host: usize, meanwhile: impl FnOnce()) {
-    let fault = match kind {
-        "kill" => Fault::Kill(host),
-        "freeze" => Fault::Pause(host),
-        "cut" => Fault::Cut(between(host, 0..shop.len())),
-        "peers" => Fault::Cut(between(host, shop.hosts())),
-        "clients" => Fault::Cut(between(host, [0])),
-        "restart" => {
-            assert!(shop[host].shut_down());
-            shop.start(host);
-            return meanwhile();
-        }
-        "none" => return meanwhile(),
-        _ => panic!("QUORATE_FAULT_KINDS has the unknown kind {kind}"),
-    };
-    shop.suffer(&fault, meanwhile);
 }
 
 struct Library {
@@ -199,7 +179,7 @@ fn play(hosts: usize, way: Way, keys: Keys, default_faults: u64) {
         println!("fault {round}: {kind} of host {victim}, a {role}");
         let tally = tallies.entry(format!("{kind} {role}")).or_default();
         let before = connections(&shop, proxy.as_ref());
-        suffer(&mut shop, kind, victim, || await_progress(libraries));
+        shop.suffer(&shop.fault(kind, victim), || await_progress(libraries));
         shop.await_agreement();
         await_progress(libraries);
         for id in before.difference(&connections(&shop, proxy.as_ref())) {

@@ -18,7 +18,7 @@ use quorate_interop::{
 };
 use quorate_stdx::Rng;
 
-use super::exactly_once::{draw_host, start_apart, suffer};
+use super::exactly_once::{draw_host, start_apart};
 
 const BLIP: Duration = Duration::from_secs(1);
 const PROXY_COUNTERS: [&str; 4] =
@@ -88,7 +88,7 @@ fn play_behind_a_proxy(hosts: usize, names: Vec<String>) {
         match kind {
             "handover" => shop.tool(&format!("handover --login shop #.{victim}:6380")).require(0, ""),
             "blip" => shop.suffer(&Fault::Cut(between(0, shop.hosts())), || std::thread::park_timeout(BLIP)),
-            _ => suffer(&mut shop, kind, victim, || require_steps(examples)),
+            _ => shop.suffer(&shop.fault(kind, victim), || require_steps(examples)),
         }
         shop.await_agreement();
         require_steps(examples);

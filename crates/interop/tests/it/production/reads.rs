@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_interop::harness::are_possible;
-use quorate_interop::harness::fault::{Fault, between};
 use quorate_interop::{Hosts, Talk as _, Traffic, await_that, pause, setting, shown};
 use quorate_stdx::Rng;
 
@@ -114,7 +113,7 @@ fn play_history(seed: u64) {
     };
     let faults = |traffic: &Traffic| {
         let mut dice = Rng::new(seed);
-        for fault in ["cut", "pause", "handover", "cut", "add"] {
+        for kind in ["peers", "freeze", "handover", "peers", "add"] {
             shop.await_agreement();
             let mut hosts = [1, 2, 3];
             hosts.sort_by_cached_key(|host| !shop.leads(*host));
@@ -122,17 +121,16 @@ fn play_history(seed: u64) {
             let before = local_reads();
             await_that("a replica answers reads", || local_reads() > before + 20);
             let victim = hosts[dice.below(2) as usize];
-            match fault {
-                "cut" => shop.suffer(&Fault::Cut(between(victim, 1..=3)), || traffic.await_steps(60)),
-                "pause" => shop.suffer(&Fault::Pause(victim), || traffic.await_steps(60)),
+            match kind {
                 "handover" => drop(shop.client_at(hosts[2], 6380).ask("CLUSTER FAILOVER")),
-                _ => {
+                "add" => {
                     shop.init("--add #.4 #.5 #.6");
                     shop.start_all(4..=6);
                     shop.await_agreement();
                     let has_keys = |host| shop.client_at(host, 6380).ask("INFO keyspace").contains("db0");
                     await_that("counters have moved", || (1..=6).all(has_keys));
                 }
+                _ => shop.suffer(&shop.fault(kind, victim), || traffic.await_steps(60)),
             }
             traffic.await_steps(60);
         }

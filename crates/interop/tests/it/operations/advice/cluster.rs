@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use quorate_advice::{Advice, THIS_SERVER};
 use quorate_interop::cluster::{keys_in, lone, shares};
+use quorate_interop::harness::fault::Fault;
 use quorate_interop::{Hosts, Make, Server, await_data, await_that, tool};
 
 use super::{await_advice, await_healthy, await_status, cure, follow, obey};
@@ -73,8 +74,7 @@ pub(super) fn a_lost_majority_is_recovered() -> Advice {
     await_advice([&*last], &advice);
     follow(&advice, last);
     for host in lost {
-        cluster.lose_directory(host);
-        cluster.start(host);
+        cluster.strike(&Fault::LostDirectory(host));
     }
     await_healthy(cluster.running());
     assert_eq!(cluster.count(0..10), 10);

@@ -2,6 +2,7 @@
 
 use quorate_advice::Advice;
 use quorate_interop::cluster::{ask_any, shares};
+use quorate_interop::harness::fault::Fault;
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{Hosts, Make, Server, await_data, await_that, tool, try_ask};
 use quorate_topology::Address;
@@ -125,8 +126,7 @@ pub(super) fn two_foundings_are_reported_and_keep_both_datasets() -> Trouble {
     cluster[old].order("CLUSTER SAVECONFIG");
     cluster.kill_together(&[0, 1, 2]);
     for host in &emptied {
-        cluster.lose_directory(*host);
-        cluster.start(*host);
+        cluster.strike(&Fault::LostDirectory(*host));
     }
     cluster.await_agreement();
     cluster.write(10..15);

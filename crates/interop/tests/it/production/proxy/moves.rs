@@ -29,8 +29,7 @@ fn a_new_password_strands_only_the_proxies_that_are_named() {
     shop.run("cp", "shop/application/proxy-password old").must();
     shop.roles();
 
-    shop.kill_all();
-    shop.start_all(1..=3);
+    shop.restart_all();
     shop.roles();
     for proxy in [&lasting, &stranded] {
         let mut client = proxy.connect();
