@@ -17,13 +17,13 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Runs `client` in `count` threads, each with its number, until `test` returns or panics. Returns the results of the clients.
+    /// Runs `client` in a thread for each of `states`, until `test` returns or panics. Returns the results of the clients.
     ///
     /// # Panics
     /// If a client does.
-    pub fn during<T: Send>(
-        count: usize,
-        client: impl Fn(usize, &Traffic) -> T + Sync,
+    pub fn during<S: Send, T: Send>(
+        states: impl IntoIterator<Item = S>,
+        client: impl Fn(S, &Traffic) -> T + Sync,
         test: impl FnOnce(&Traffic),
     ) -> Vec<T> {
         /// The scope waits for the clients, so they must also end if the test fails.
@@ -37,11 +37,26 @@ impl Traffic {
         let client = &client;
         std::thread::scope(|scope| {
             let end = End(traffic);
-            let threads = Vec::from_iter((0..count).map(|number| scope.spawn(move || client(number, traffic))));
+            let threads = Vec::from_iter(states.into_iter().map(|state| scope.spawn(move || client(state, traffic))));
             test(traffic);
             drop(end);
             threads.into_iter().map(|thread| thread.join().expect("no client fails")).collect()
         })
+    }
+
+    /// Like [`Traffic::during`], for clients that take the same turn again and again. Each turn is a step.
+    pub fn repeating<S: Send>(
+        states: impl IntoIterator<Item = S>,
+        turn: impl Fn(&mut S) + Sync,
+        test: impl FnOnce(&Traffic),
+    ) {
+        let client = |mut state, traffic: &Traffic| {
+            while traffic.goes_on() {
+                turn(&mut state);
+                traffic.step();
+            }
+        };
+        Traffic::during(states, client, test);
     }
 
     /// Clients must return when this is false.

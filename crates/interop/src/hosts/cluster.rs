@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::Range;
 
 use super::PATIENT;
 pub use crate::router::Router;
@@ -207,19 +208,19 @@ impl Server {
         Router::new(self.address(), None)
     }
 
-    /// Writes so many keys to its cluster, from `key:0` on. The value of each is its name.
+    /// Writes the keys with these numbers to its cluster, such as `key:0`. The value of each is its name.
     #[track_caller]
-    pub fn write_keys(&self, count: usize) {
+    pub fn write_keys(&self, numbers: Range<usize>) {
         let mut router = self.router();
-        for number in 0..count {
+        for number in numbers {
             assert_eq!(ask_owner(&mut router, &format!("SET key:{number} key:{number}")), "OK", "key:{number}");
         }
     }
 
     /// The keys of [`Server::write_keys`] that lack their value.
-    pub fn lost_keys(&self, count: usize) -> Vec<String> {
+    pub fn lost_keys(&self, numbers: Range<usize>) -> Vec<String> {
         let mut router = self.router();
-        let keys = (0..count).map(|number| format!("key:{number}"));
+        let keys = numbers.map(|number| format!("key:{number}"));
         keys.filter(|key| ask_owner(&mut router, &format!("GET {key}")) != *key).collect()
     }
 }

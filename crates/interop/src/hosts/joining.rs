@@ -1,9 +1,9 @@
 //! Founds a cluster that forms by itself (`cluster-join`). Its hosts keep their ports when they lose their directories.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::{Hosts, Origin};
-use crate::cluster::ask_owner;
 use crate::{Make, Server, await_data, free_port, localhost};
 
 pub(super) struct Seeds {
@@ -81,15 +81,9 @@ impl Hosts {
         self.hosts().into_iter().partition(|host| !self.node(*host).own_slots().is_empty())
     }
 
-    /// Writes the keys with these numbers, and waits until all replicas have them.
-    ///
-    /// # Panics
-    /// If a write is refused, or a replica doesn't get it.
-    pub fn write(&self, numbers: std::ops::Range<usize>) {
-        let mut router = self.router(self.hosts()[0]);
-        for number in numbers {
-            assert_eq!(ask_owner(&mut router, &format!("SET key:{number} v")), "OK");
-        }
+    /// Like [`Server::write_keys`], and waits until all replicas have the keys.
+    pub fn write(&self, numbers: Range<usize>) {
+        self.node(self.hosts()[0]).write_keys(numbers);
         for replica in self.running() {
             let port = replica.info("master_port");
             let Some(primary) = self.running().find(|node| node.port().to_string() == port) else { continue };
@@ -99,17 +93,9 @@ impl Hosts {
         }
     }
 
-    /// How many of the keys with these numbers exist.
-    ///
-    /// # Panics
-    /// If a node answers with an error.
-    pub fn count(&self, numbers: std::ops::Range<usize>) -> usize {
-        let mut router = self.router(self.hosts()[0]);
-        let exists = |number: &usize| {
-            let reply = ask_owner(&mut router, &format!("EXISTS key:{number}"));
-            assert!(reply == "0" || reply == "1", "EXISTS key:{number}: {reply}");
-            reply == "1"
-        };
-        numbers.filter(exists).count()
+    /// Fails the test if a key of [`Hosts::write`] lacks its value.
+    #[track_caller]
+    pub fn require_keys(&self, numbers: Range<usize>) {
+        assert_eq!(self.node(self.hosts()[0]).lost_keys(numbers), [""; 0], "keys are lost");
     }
 }

@@ -60,7 +60,7 @@ pub(crate) fn form(makes: &[Make], options: &[&str]) -> Option<Hosts> {
 
 /// Writes keys, and waits until all replicas of the three primaries have them.
 fn filled(nodes: Hosts) -> Hosts {
-    nodes.node(0).write_keys(KEYS);
+    nodes.node(0).write_keys(0..KEYS);
     let count = || nodes.running().map(Server::key_count).sum::<usize>();
     await_data("the replicas have the keys", || count() == KEYS * nodes.len() / 3);
     nodes

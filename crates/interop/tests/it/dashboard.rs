@@ -44,7 +44,7 @@ fn confirm(browser: &Browser) -> u64 {
 fn follow_a_cluster(make: Make) {
     let Some(browser) = Browser::start(1440, 1100) else { return };
     let Some(mut nodes) = Hosts::of_make(make, &UNEVEN) else { return };
-    nodes[0].write_keys(300);
+    nodes[0].write_keys(0..300);
     let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
     browser.open(&dashboard.url());
     browser.await_count("#table tbody tr", 6);

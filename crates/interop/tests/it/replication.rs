@@ -97,25 +97,20 @@ const WRITES: &[&str] = &[
 
 /// Runs `test` while four clients write. Error replies do not end them, because their server may be changing its role.
 fn under_writes(server: &Server, seed: u64, test: impl FnOnce(&Traffic)) {
-    let writer = |number: usize, traffic: &Traffic| {
-        let mut client = server.connect();
-        let mut rng = Rng::new(seed * 1000 + number as u64);
-        while traffic.goes_on() {
-            let form = match rng.below(5000) {
-                0 => "SELECT 4; FLUSHDB ASYNC; SELECT 0",
-                1..=5 => "SWAPDB 3 4",
-                _ => WRITES[rng.below(WRITES.len() as u64) as usize],
-            };
-            let form = form.replace('#', &rng.below(1000).to_string());
-            let word = |word: &str| match word.strip_prefix('$') {
-                Some(kind) => format!("w:{}:{kind}", rng.below(500)),
-                None => word.to_owned(),
-            };
-            client.ask(&Vec::from_iter(form.split(' ').map(word)).join(" "));
-            traffic.step();
-        }
+    let write = |(client, rng): &mut (Client, Rng)| {
+        let form = match rng.below(5000) {
+            0 => "SELECT 4; FLUSHDB ASYNC; SELECT 0",
+            1..=5 => "SWAPDB 3 4",
+            _ => WRITES[rng.below(WRITES.len() as u64) as usize],
+        };
+        let form = form.replace('#', &rng.below(1000).to_string());
+        let word = |word: &str| match word.strip_prefix('$') {
+            Some(kind) => format!("w:{}:{kind}", rng.below(500)),
+            None => word.to_owned(),
+        };
+        client.ask(&Vec::from_iter(form.split(' ').map(word)).join(" "));
     };
-    Traffic::during(4, writer, test);
+    Traffic::repeating((0..4).map(|number| (server.connect(), Rng::new(seed * 1000 + number))), write, test);
 }
 
 fn write_for_a_while(server: &Server, seed: u64) {

@@ -14,14 +14,11 @@ const A_MOMENT: Duration = Duration::from_millis(150);
 /// Increments `keys` through a gateway while `work` runs. No request may fail, be lost or run twice.
 fn count_during(nodes: &Hosts, gateway: usize, keys: &[&str], work: impl FnOnce(&Traffic)) {
     let requests = keys.iter().map(|key| format!("INCR {key}")).collect::<Vec<_>>().join("; ");
-    let counter = |_, traffic: &Traffic| {
-        let mut talk = nodes.connect(gateway);
-        while traffic.goes_on() {
-            assert_eq!(talk.ask(&requests), vec![(traffic.steps() + 1).to_string(); keys.len()].join("; "));
-            traffic.step();
-        }
+    let count = |(talk, count): &mut (Client, u64)| {
+        *count += 1;
+        assert_eq!(talk.ask(&requests), vec![count.to_string(); keys.len()].join("; "));
     };
-    Traffic::during(1, counter, |traffic| {
+    Traffic::repeating([(nodes.connect(gateway), 0)], count, |traffic| {
         traffic.await_steps(10);
         work(traffic);
         traffic.await_steps(10);
@@ -264,23 +261,16 @@ fn a_slow_primary_costs_no_message_and_no_watch() {
 fn a_function_reaches_all_shards_while_transactions_lock_slots() {
     let nodes = Hosts::cluster(2, 0, &[]);
     await_that("the gateway serves", || nodes.connect(0).ask("MSET a 1 b 1") == "OK");
-    let mut replies = Vec::new();
-    let writer = |number: usize, traffic: &Traffic| {
-        let mut writer = nodes.connect(number % 2);
-        while traffic.goes_on() {
-            writer.ask(&format!("MSET {{a}}{number} 1 {{b}}{number} 1"));
-            traffic.step();
-        }
-    };
-    Traffic::during(8, writer, |traffic| {
+    let write =
+        |(writer, number): &mut (Client, usize)| drop(writer.ask(&format!("MSET {{a}}{number} 1 {{b}}{number} 1")));
+    Traffic::repeating((0..8).map(|number| (nodes.connect(number % 2), number)), write, |traffic| {
         traffic.await_steps(8);
         let mut client = nodes.connect(0);
         for version in 0..20 {
             let source = format!("#!lua name=library\nredis.register_function('f', function() return {version} end)");
-            replies.push(client.ask_words(&["FUNCTION", "LOAD", "REPLACE", &source]));
+            assert_eq!(client.ask_words(&["FUNCTION", "LOAD", "REPLACE", &source]), "library");
         }
     });
-    assert_eq!(replies, ["library"; 20]);
     assert_eq!(nodes.connect(1).ask("FCALL f 1 a; FCALL f 1 b"), "19; 19");
 }
 

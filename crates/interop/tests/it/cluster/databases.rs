@@ -71,7 +71,7 @@ fn migrate(makes: [Make; 2]) {
         counters.extend((0..600).map(|number| ((db, format!("{{b}}{number}")), number)));
     }
     let writer = |_, traffic: &Traffic| work(&nodes, counters.clone(), traffic);
-    let mut written = Traffic::during(1, writer, |traffic| {
+    let mut written = Traffic::during(0..1, writer, |traffic| {
         nodes[0].migrate_slots(SLOT, SLOT, &nodes[1]);
         await_that("the slot has moved", || nodes[1].ask("EXISTS {b}list") == "1");
         traffic.await_steps(20);

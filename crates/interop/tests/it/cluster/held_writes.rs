@@ -73,7 +73,7 @@ fn a_real_replica_takes_over_while_clients_wait_for_it() {
     // A Redis node that takes over twice within seconds counts the first votes again, so each round has its own pair.
     for (round, [ours, real]) in side_by_side(0..4, |_| pair()).into_iter().flatten().enumerate() {
         let client = |key, traffic: &Traffic| wait_on_and_on(&ours, key, traffic);
-        Traffic::during(8, client, |_| {
+        Traffic::during(0..8, client, |_| {
             await_that("clients wait", || ours.ask("DBSIZE") == "8");
             real.order("CLUSTER FAILOVER");
             let has_timed_out = || real.log().contains("Manual failover timed out");

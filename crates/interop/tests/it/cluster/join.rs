@@ -46,7 +46,7 @@ fn six_nodes_form_one_cluster_whatever_the_order_of_their_starts() {
         }
         let begun = Instant::now();
         await_cluster(&nodes);
-        nodes[0].write_keys(KEYS);
+        nodes[0].write_keys(0..KEYS);
         println!("order {seed}: all slots accept writes after {:.1?}", begun.elapsed());
         let limit = Duration::from_secs(size(10, 5));
         assert_in_time!(begun.elapsed() < limit, "the cluster has formed after {:?}", begun.elapsed());
@@ -62,7 +62,7 @@ fn nodes_find_each_other_again_when_all_have_new_addresses() {
     let id = await_cluster(&nodes);
     nodes.start(6);
     assert_eq!(await_cluster(&nodes), id, "a later node joins the cluster");
-    nodes[0].write_keys(KEYS);
+    nodes[0].write_keys(0..KEYS);
     await_data("each replica is linked", || nodes[..6].iter().all(|node| node.is_primary() || node.is_linked()));
 
     nodes.kill_all();
@@ -72,7 +72,7 @@ fn nodes_find_each_other_again_when_all_have_new_addresses() {
     nodes.name_seeds(7);
     nodes.start_all(0..7);
     assert_eq!(await_cluster(&nodes), id);
-    assert_eq!(nodes[0].lost_keys(KEYS), [""; 0]);
+    nodes.require_keys(0..KEYS);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn a_node_joins_only_with_the_secret_unless_it_can_know_none() {
 fn one_command_recovers_a_cluster_that_has_lost_its_majority() {
     let options = "--cluster-node-timeout 1000 --cluster-allow-reads-when-down yes --network-threads 1";
     let mut nodes = Hosts::form(3, 1, &options.split(' ').collect::<Vec<_>>());
-    nodes[0].write_keys(KEYS);
+    nodes[0].write_keys(0..KEYS);
     let count_keys = |index: usize| nodes[index].key_count();
     await_data("the replicas have all keys", || (0..3).all(|index| count_keys(index) == count_keys(index + 3)));
 
@@ -167,13 +167,13 @@ fn one_command_recovers_a_cluster_that_has_lost_its_majority() {
     recover("--yes").must();
 
     let of_first = (0..KEYS).map(|number| format!("key:{number}")).filter(|key| slot(key.as_bytes()) < 5461);
-    let lost = nodes[0].lost_keys(KEYS);
+    let lost = nodes[0].lost_keys(0..KEYS);
     let mut router = nodes[0].router();
     assert_eq!(lost, Vec::from_iter(of_first));
     for key in &lost {
         assert_eq!(ask_owner(&mut router, &format!("GET {key}")), "nil");
     }
-    nodes[0].write_keys(KEYS);
+    nodes[0].write_keys(0..KEYS);
 }
 
 /// A witness, a primary and a replica, in this order.

@@ -53,7 +53,7 @@ fn move_under_load(
         println!("{:.0} requests a second during the move", waits.len() as f64 / begun.elapsed().as_secs_f64());
         waits.into_iter().max().unwrap_or_default()
     };
-    let longest = Traffic::during(1, client, |_| migrate(&source, &target, "success"));
+    let longest = Traffic::during(0..1, client, |_| migrate(&source, &target, "success"));
     for line in reads.split("; ") {
         compare(line);
     }

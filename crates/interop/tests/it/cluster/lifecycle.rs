@@ -43,7 +43,8 @@ fn an_empty_primary_waits_for_the_replica_that_has_its_keys() {
     assert!(status.contains("waits for its replica"), "{status}");
     cluster.start(replica);
     cluster.await_agreement();
-    assert_eq!((cluster.owners_and_others().0, cluster.count(0..50)), (vec![replica], 50));
+    assert_eq!(cluster.owners_and_others().0, [replica]);
+    cluster.require_keys(0..50);
 }
 
 #[test]
@@ -63,7 +64,7 @@ fn a_replica_that_has_seen_the_crash_replaces_a_primary_with_an_old_snapshot() {
         cluster.heal(pause);
     }
     cluster.await_agreement();
-    assert_eq!(cluster.count(0..60), 60);
+    cluster.require_keys(0..60);
 }
 
 #[test]
@@ -89,7 +90,7 @@ fn the_votes_of_replaced_nodes_do_not_add_up() {
         });
         cluster.await_agreement();
     }
-    assert_eq!(cluster.count(0..20), 20);
+    cluster.require_keys(0..20);
 }
 
 #[test]
@@ -102,7 +103,7 @@ fn recover_works_when_the_lost_majority_includes_replicas_and_they_join_again_la
         let (left, lost) = if is_primary { (primary, [replica, other]) } else { (replica, [primary, other]) };
         let said = recover_without(&mut cluster, lost);
         assert!(cluster.check_whole().is_ok() && cluster[left].tool("cluster check @").is_ok(), "{said}");
-        assert_eq!(cluster.count(0..20), 20);
+        cluster.require_keys(0..20);
         if is_primary {
             cluster.start_all(lost);
             cluster.await_agreement();
@@ -118,7 +119,7 @@ fn recover_lets_a_durable_shard_go_on_without_its_lost_voters() {
     cluster.write(0..20);
     let said = recover_without(&mut cluster, [primary, other]);
     assert_eq!(cluster[left].ask("SET order paid"), "OK", "{said}");
-    assert_eq!(cluster.count(0..20), 20);
+    cluster.require_keys(0..20);
 }
 
 #[test]
@@ -135,7 +136,7 @@ fn seeds_without_their_directories_join_the_cluster_that_lives() {
     }
     cluster.start_all(0..2);
     await_that("the seeds have a cluster", || (0..2).all(|host| cluster[host].cluster_info("cluster_state") == "ok"));
-    assert_eq!(cluster.count(0..20), 20);
+    cluster.require_keys(0..20);
 }
 
 #[test]

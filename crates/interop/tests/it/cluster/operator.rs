@@ -23,12 +23,12 @@ fn form(makes: &[Make], replicas: usize) -> Option<Vec<Server>> {
     let nodes = start_all(makes, &QUICK_GOSSIP)?;
     let told = cluster::create(&nodes, replicas);
     assert!(told.contains("[OK] All 16384 slots covered."), "{told}");
-    nodes[0].write_keys(KEYS);
+    nodes[0].write_keys(0..KEYS);
     Some(nodes)
 }
 
 fn assert_all_there(nodes: &[Server]) {
-    await_data("the cluster has all keys", || nodes[0].lost_keys(KEYS).is_empty());
+    await_data("the cluster has all keys", || nodes[0].lost_keys(0..KEYS).is_empty());
 }
 
 /// The numbers of slots of the primaries, in ascending order.
@@ -89,7 +89,7 @@ fn what_slots_weigh_is_shared_out_as_their_number_is() {
             drop(client.ask(&format!("GET {key}")));
         }
     };
-    Traffic::during(1, reader, |_| {
+    Traffic::during(0..1, reader, |_| {
         let told = run(&nodes, "rebalance @0 --by traffic --measure 1 --dry-run --json").must();
         assert!(told.starts_with("{\"moves\":[{\"from\":"), "{told}");
     });

@@ -76,5 +76,5 @@ fn the_balance_tells_why_its_change_fails_and_why_a_node_cannot_leave() {
     assert_eq!(cluster[0].ask("SETRANGE large 8000000 x"), "8000001");
     cluster[1].order("CONFIG SET maxmemory 1; ACL SETUSER default +@all");
     await_text(&cluster, 0, "cluster leave @ --timeout 1", "don't fit on the other primaries");
-    assert_eq!(cluster.count(0..10), 10);
+    cluster.require_keys(0..10);
 }

@@ -53,7 +53,7 @@ fn redis_cli_removes_nodes_without_and_with_replicas() {
         cluster.await_all("no node knows the removed one", |node| !knows(node, &id));
     }
     a_node_that_gossip_has_removed_can_be_forgotten_again(&mut cluster);
-    assert_eq!(cluster.node(0).lost_keys(KEYS), [""; 0]);
+    cluster.require_keys(0..KEYS);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn redis_cli_moves_the_last_slots_of_a_node_away() {
     assert!(!text.contains("ERR") && !text.contains("failed"), "{text}");
     await_clean_check(cluster.node(0));
     assert!(cluster.node(2).own_slots().is_empty(), "{text}");
-    assert_eq!(cluster.node(0).lost_keys(KEYS), [""; 0]);
+    cluster.require_keys(0..KEYS);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn redis_cli_finishes_what_was_broken_off() {
         redis_cli(&format!("fix {entry} --cluster-yes"));
         redis_cli(&format!("check {entry}")).is_ok()
     });
-    assert_eq!(cluster.node(0).lost_keys(KEYS), [""; 0]);
+    cluster.require_keys(0..KEYS);
 }
 
 /// If these errors begin with the texts that redis-cli knows, it goes on or explains them.

@@ -115,7 +115,7 @@ fn a_cluster_runs_itself_for_a_year() {
         *counts.entry(event).or_default() += 1;
         sizes.insert(cluster.hosts().len());
         await_rest(&cluster);
-        assert_eq!(cluster.count(0..written), written, "keys that all copies had are lost");
+        cluster.require_keys(0..written);
     }
     load.finish();
     assert!(load.acknowledged() > 0);

@@ -89,7 +89,7 @@ pub(crate) fn outlast_at(place: &Path, host: &str, strategy: &str, ports: &[u16]
         logs.0.push(log);
     }
     let in_rust = |_, traffic: &Traffic| RustClient { place, host, log, inside, traffic }.run(strategy, ports);
-    Traffic::during(1, in_rust, |_| {
+    Traffic::during(0..1, in_rust, |_| {
         logs.await_progress();
         faults(&logs);
         logs.await_progress();

@@ -51,7 +51,7 @@ fn one_shard_is_shown_healthy_degraded_and_down() {
     browser.open(&dashboard.url());
     store.await_agreement();
     browser.await_text("#leader", "Sync set of 3");
-    store[0].write_keys(300);
+    store[0].write_keys(0..300);
     await_page(&browser, "one", "healthy", 3, &[(SURVIVES, "Yes"), KEYS, ("#hosts", "eu-c")]);
 
     kill_primary(&mut store);

@@ -1,5 +1,6 @@
 //! Nothing that depends on an unconfirmed write leaves the process, and errors leave connections in a known state.
 
+use quorate_client::Client;
 use quorate_interop::{Make, Server, Talk, Traffic, Wire, await_that, items, shown};
 
 use super::*;
@@ -108,15 +109,10 @@ fn a_read_waits_for_each_write_to_its_slots_and_for_no_other() {
 fn migrate_moves_a_key_that_clients_keep_writing() {
     let [primary, _replica] = shard("");
     let target = Server::configured(Make::Ours, "");
-    let writer = |_, traffic: &Traffic| {
-        let mut client = primary.connect();
-        while traffic.goes_on() {
-            client.reply("INCR hot");
-        }
-    };
+    let write = |client: &mut Client| drop(client.reply("INCR hot"));
     set(&primary, "hot", "0");
     let migrate = format!("MIGRATE 127.0.0.1 {} hot 0 5000 COPY REPLACE", target.port());
-    Traffic::during(4, writer, |_| {
+    Traffic::repeating((0..4).map(|_| primary.connect()), write, |_| {
         for _ in 0..20 {
             primary.order(&migrate);
         }

@@ -56,7 +56,7 @@ pub(super) fn kill_during_uploads(s3: &mut S3) {
                 archive.put(&format!("1/{index}"), &content(index)).unwrap();
             }
         };
-        Traffic::during(4, upload, |_| {
+        Traffic::during(0..4, upload, |_| {
             await_that("uploads are under way", || next.load(Relaxed) > first + 50);
             s3.restart();
         });

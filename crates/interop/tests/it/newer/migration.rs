@@ -86,7 +86,7 @@ fn under_writes(known: &[SocketAddr], switch: Switch, work: impl FnOnce(&dyn Fn(
         }
         round
     };
-    Traffic::during(WRITERS as usize, writer, |traffic| work(&|| traffic.await_steps(u64::from(2 * WRITERS * TAGS))))
+    Traffic::during(0..WRITERS as usize, writer, |traffic| work(&|| traffic.await_steps(u64::from(2 * WRITERS * TAGS))))
 }
 
 /// Who exchanges the roles.

@@ -234,7 +234,7 @@ fn a_server_has_no_modules() {
 #[test]
 fn a_scan_of_a_cluster_finds_the_keys_of_all_nodes() {
     let cluster = Hosts::form(2, 0, &[]);
-    cluster.node(0).write_keys(100);
+    cluster.node(0).write_keys(0..100);
     let keys: BTreeSet<String> = (0..100).map(|number| format!("key:{number}")).collect();
     let mut router = cluster.router(0);
     let mut scan = |options: &[&str]| {

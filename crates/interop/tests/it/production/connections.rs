@@ -210,7 +210,7 @@ fn a_pipeline_with_transactions_gets_the_replies_of_one_server_through_faults() 
         compare_pipelines(&mut client, 1, |_| traffic.goes_on());
         client
     };
-    let mut clients = Traffic::during(1, compare, |_| {
+    let mut clients = Traffic::during(0..1, compare, |_| {
         for _ in 0..2 {
             shop.must("handover shop");
             let [primary, ..] = shop.roles();

@@ -31,7 +31,7 @@ fn await_cause(target: impl Display, entrance: SocketAddr, requests: &str, parts
             std::thread::park_timeout(Duration::from_millis(20));
         }
     };
-    Traffic::during(1, client, |_| {
+    Traffic::during(0..1, client, |_| {
         await_that(&format!("the first cause has {parts:?}"), || {
             let cause = first_cause(&target);
             parts.iter().all(|part| cause.contains(part))

@@ -135,7 +135,7 @@ fn play_history(seed: u64) {
             traffic.await_steps(60);
         }
     };
-    Traffic::during(9, client, faults);
+    Traffic::during(0..9, client, faults);
 }
 
 /// A step is an acknowledged write. A read of an uncommitted count shows when a later reply is smaller.

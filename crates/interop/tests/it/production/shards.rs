@@ -1,9 +1,7 @@
 //! Reads, pipelines and simple transactions on several durable shards need no coordinator.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use quorate_client::Client;
-use quorate_interop::{Hosts, Server, TIMEOUT, Talk, await_that, localhost};
+use quorate_interop::{Hosts, Server, Talk, Traffic, await_that, side_by_side};
 use quorate_stdx::Slots;
 use quorate_stdx::codec::Wire as _;
 
@@ -16,7 +14,7 @@ fn durable_shards(options: &[&str]) -> (Hosts, Server) {
 
 /// A client of a host, and one of the proxy.
 fn clients(nodes: &Hosts, proxy: &Server) -> [Client; 2] {
-    [nodes.connect(0), Client::connect(localhost(proxy.port()), TIMEOUT).unwrap()]
+    [nodes.connect(0), proxy.connect()]
 }
 
 fn transaction_count(nodes: &Hosts) -> u64 {
@@ -46,18 +44,12 @@ fn a_read_on_several_shards_shows_one_instant_also_while_a_slot_moves() {
     let (nodes, proxy) = durable_shards(&[]);
     let mut writer = nodes.connect(1);
     await_that("all shards take writes", || writer.ask("MSET a 0 b 0 c 0 d 0") == "OK");
-    let is_over = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        for mut reader in (0..3).flat_map(|_| clients(&nodes, &proxy)) {
-            let is_over = &is_over;
-            scope.spawn(move || {
-                for _ in (0..100_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-                    let reply = reader.ask("MGET a b c d");
-                    let values = Vec::from_iter(reply.trim_matches(['[', ']']).split(' '));
-                    assert_eq!(values, [values[0]; 4]);
-                }
-            });
-        }
+    let read = |reader: &mut Client| {
+        let reply = reader.ask("MGET a b c d");
+        let values = Vec::from_iter(reply.trim_matches(['[', ']']).split(' '));
+        assert_eq!(values, [values[0]; 4]);
+    };
+    Traffic::repeating((0..3).flat_map(|_| clients(&nodes, &proxy)), read, |_| {
         // The slot of `d` is on the third shard at first.
         let targets = [1, 2].map(|node| nodes.id(node));
         for value in 1..=300 {
@@ -67,7 +59,6 @@ fn a_read_on_several_shards_shows_one_instant_also_while_a_slot_moves() {
                 nodes.node(source).connect().ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 11298 11298 NODE {target}"));
             }
         }
-        is_over.store(true, Ordering::Relaxed);
     });
 }
 
@@ -103,13 +94,9 @@ fn pipelines_with_the_same_keys_need_no_transaction() {
         await_that("it reaches all shards", || client.ask("GET a; GET b; GET c") == "0; 0; 0");
     }
     let before = transaction_count(&nodes);
-    std::thread::scope(|scope| {
-        for mut client in clients(&nodes, &proxy).into_iter().chain(clients(&nodes, &proxy)) {
-            scope.spawn(move || {
-                for _ in 0..20 {
-                    client.ask(PIPELINE);
-                }
-            });
+    side_by_side((0..2).flat_map(|_| clients(&nodes, &proxy)), |mut client| {
+        for _ in 0..20 {
+            client.ask(PIPELINE);
         }
     });
     for mut client in clients(&nodes, &proxy) {
@@ -125,30 +112,23 @@ fn pipelines_with_the_same_keys_need_no_transaction() {
 fn a_client_that_has_seen_a_write_of_a_pipeline_sees_the_earlier_ones() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
     await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
-    let is_over = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        for (node, requests) in [
-            (1, "GET c; GET b; GET a"),
-            (2, "MGET c b a"),
-            (3, "MULTI; GET c; GET b; GET a; EXEC"),
-            (0, "MULTI; INCRBY c 0; INCRBY b 0; INCRBY a 0; EXEC"),
-            (1, "GET c; GET b; GET a; SET own x"),
-        ] {
-            let is_over = &is_over;
-            let mut reader = nodes.connect(node);
-            scope.spawn(move || {
-                for _ in (0..100_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-                    let reply = reader.ask(requests);
-                    let values = reply.split(|letter: char| !letter.is_ascii_digit()).flat_map(str::parse::<u64>);
-                    assert!(values.is_sorted(), "{requests}: {reply}");
-                }
-            });
-        }
+    let readers = [
+        (nodes.connect(1), "GET c; GET b; GET a"),
+        (nodes.connect(2), "MGET c b a"),
+        (nodes.connect(3), "MULTI; GET c; GET b; GET a; EXEC"),
+        (nodes.connect(0), "MULTI; INCRBY c 0; INCRBY b 0; INCRBY a 0; EXEC"),
+        (nodes.connect(1), "GET c; GET b; GET a; SET own x"),
+    ];
+    let read = |(reader, requests): &mut (Client, &str)| {
+        let reply = reader.ask(requests);
+        let values = reply.split(|letter: char| !letter.is_ascii_digit()).flat_map(str::parse::<u64>);
+        assert!(values.is_sorted(), "{requests}: {reply}");
+    };
+    Traffic::repeating(readers, read, |_| {
         let [_, mut writer] = clients(&nodes, &proxy);
         for _ in 0..60 {
             writer.ask(PIPELINE);
         }
-        is_over.store(true, Ordering::Relaxed);
     });
 }
 
@@ -175,32 +155,22 @@ fn simple_transactions_need_no_coordinator_and_have_one_time() {
 fn transactions_with_and_without_a_coordinator_are_isolated_and_starve_no_request() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
     await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
-    let is_over = AtomicBool::new(false);
     let assert_whole = |reply: String| {
         let values = Vec::from_iter(reply.rsplit('[').next().unwrap().trim_end_matches(']').split(' '));
         assert_eq!(values, [values[0]; 3], "{reply}");
     };
-    std::thread::scope(|scope| {
-        for (mut writer, tags) in (0..2).flat_map(|_| clients(&nodes, &proxy)).zip(["", "1", "2", "3"]) {
-            let is_over = &is_over;
-            let transaction = format!("MULTI; INCR a{tags}; INCR b{tags}; INCR c{tags}; EXEC");
-            scope.spawn(move || {
-                for _ in (0..20_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-                    assert_whole(writer.ask(&transaction));
-                }
-            });
-        }
+    let write = |(writer, tags): &mut (Client, &str)| {
+        assert_whole(writer.ask(&format!("MULTI; INCR a{tags}; INCR b{tags}; INCR c{tags}; EXEC")));
+    };
+    Traffic::repeating((0..2).flat_map(|_| clients(&nodes, &proxy)).zip(["", "1", "2", "3"]), write, |_| {
         let script = "EVAL return{redis.call('INCR','c'),redis.call('INCR','b'),redis.call('INCR','a')} 0";
         let requests =
             ["MGET a b c", script, "MULTI; INCR c; INCR b; INCR a; EXEC", "MULTI; GET c; GET b; GET a; EXEC"];
         let mut client = nodes.connect(1);
-        let replies = Vec::from_iter(requests.iter().cycle().take(80).map(|request| client.ask(request)));
-        let sorted = nodes.connect(0).ask("SORT none BY weight*");
-        is_over.store(true, Ordering::Relaxed);
-        assert_eq!(sorted, "[]");
-        for reply in replies {
-            assert_whole(reply);
+        for request in requests.iter().cycle().take(80) {
+            assert_whole(client.ask(request));
         }
+        assert_eq!(nodes.connect(0).ask("SORT none BY weight*"), "[]");
     });
 }
 
@@ -327,21 +297,12 @@ fn one_selector_must_allow_all_keys_of_a_command_on_several_shards() {
 fn pipelines_do_not_starve_a_script_on_their_keys() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
     await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
-    let is_over = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        for mut writer in (0..3).flat_map(|_| clients(&nodes, &proxy)) {
-            let is_over = &is_over;
-            scope.spawn(move || {
-                for _ in (0..20_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-                    writer.ask(PIPELINE);
-                }
-            });
-        }
+    let write = |writer: &mut Client| drop(writer.ask(PIPELINE));
+    Traffic::repeating((0..3).flat_map(|_| clients(&nodes, &proxy)), write, |_| {
         let script = "return{redis.call('INCRBY','c',0),redis.call('INCRBY','b',0),redis.call('INCRBY','a',0)}";
         let mut client = nodes.connect(1);
-        let replies = Vec::from_iter((0..20).map(|_| client.ask(&format!("EVAL {script} 0"))));
-        is_over.store(true, Ordering::Relaxed);
-        for reply in replies {
+        for _ in 0..20 {
+            let reply = client.ask(&format!("EVAL {script} 0"));
             let values = Vec::from_iter(reply.trim_matches(['[', ']']).split(' ').flat_map(str::parse::<u64>));
             assert!(values.len() == 3 && values.is_sorted(), "{reply}");
         }

@@ -109,8 +109,8 @@ fn each_element_reaches_exactly_one_of_many() {
         traffic.step();
         taken
     };
-    let taken = Traffic::during(4, consume, |consumers| {
-        Traffic::during(keys.len(), produce, |_| ());
+    let taken = Traffic::during(0..4, consume, |consumers| {
+        Traffic::during(0..keys.len(), produce, |_| ());
         await_data("all elements are taken, and one consumer has ended", || {
             server.ask("EXISTS a b c") == "0" && consumers.steps() == 1
         });
@@ -133,13 +133,8 @@ fn who_is_served_hears_what_that_has_made_stale_behind_the_reply() {
     let mut watcher = server.connect();
     let mut client = server.connect();
     client.ask("HELLO 3; CLIENT TRACKING ON");
-    let ping = |_, traffic: &Traffic| {
-        let mut other = server.connect();
-        while traffic.goes_on() {
-            other.ask("PING");
-        }
-    };
-    Traffic::during(4, ping, |_| {
+    let ping = |other: &mut Client| drop(other.ask("PING"));
+    Traffic::repeating((0..4).map(|_| server.connect()), ping, |_| {
         for round in 0..3000 {
             client.ask("LRANGE to 0 -1");
             block(&mut client, "BLMOVE from to LEFT LEFT 0", &mut watcher);

@@ -5,7 +5,6 @@
 
 use std::ops::RangeInclusive;
 use std::process::Command;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
@@ -38,9 +37,9 @@ fn nothing_is_lost_with(lines: &str) {
     let mut server = Server::configured(Make::Ours, lines);
     let mut counts = [0; WRITERS];
     for round in 0..kills {
-        let clients = [(); WRITERS].map(|()| Mutex::new(server.connect()));
-        let writer = |at: usize, traffic: &Traffic| write(&mut clients[at].lock().unwrap(), at, counts[at], traffic);
-        let told = Traffic::during(WRITERS, writer, |traffic| {
+        let clients = (0..WRITERS).map(|writer| (server.connect(), writer)).collect::<Vec<_>>();
+        let writer = |(mut client, at), traffic: &Traffic| write(&mut client, at, counts[at], traffic);
+        let told = Traffic::during(clients, writer, |traffic| {
             for _ in 0..=rng.below(4) {
                 // The server refuses this while another rewrite runs.
                 server.ask("BGREWRITEAOF");

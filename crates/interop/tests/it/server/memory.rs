@@ -55,7 +55,7 @@ fn what_deletions_have_left_sparse_becomes_dense_and_stays_the_same() {
             assert_eq!(writer.ask(&format!("GETDEL busy:{}", round % 50)), round.to_string());
         }
     };
-    Traffic::during(1, write, |_| {
+    Traffic::during(0..1, write, |_| {
         // Defragmentation is stopped in the middle of a pass, and then started with a larger share of a processor. It
         // must continue at once. Only after a complete pass may it pause for 20 seconds, because the remaining waste
         // then counts as immovable.

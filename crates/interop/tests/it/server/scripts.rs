@@ -1,7 +1,7 @@
 //! Scripts and functions, on a server with several network threads.
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Server, Talk, Traffic, await_that};
+use quorate_interop::{Server, Talk, await_that, side_by_side};
 
 pub(crate) const ENDLESS: &str = "while true do end";
 
@@ -32,15 +32,14 @@ fn a_script_that_touches_keys_it_did_not_declare_does_all_of_it_once() {
     let server = Server::start(&["--network-threads", "4"]);
     let source = "redis.call('INCR', KEYS[1]) redis.call('RPUSH', 'undeclared:' .. ARGV[1], KEYS[2]) \
                   return redis.call('INCR', 'undeclared')";
-    let work = |worker: usize, _: &Traffic| {
+    side_by_side(0..4, |worker| {
         let mut client = server.connect();
         let own = format!("own:{worker}");
         for _ in 0..100 {
             let reply = client.reply_to(&["EVAL", source, "2", &own, "second", &worker.to_string()]);
             assert!(matches!(reply, Reply::Int(_)), "{reply:?}");
         }
-    };
-    Traffic::during(4, work, |_| ());
+    });
     assert_eq!(server.ask("GET undeclared"), "400");
     for worker in 0..4 {
         let requests = format!("GET own:{worker}; LLEN undeclared:{worker}; LINDEX undeclared:{worker} -1");

@@ -1,7 +1,6 @@
 //! The place of invalidations and other messages among a client's replies, while several network threads pass them on. Some are
 //! still on their way when the client stops listening.
 
-use std::sync::Mutex;
 use std::time::Instant;
 
 use quorate_client::Client;
@@ -14,15 +13,10 @@ const SLOW_SET: &str = "redis.call('SET', KEYS[1], 1) for _ = 1, 200000 do end r
 
 /// Runs `check` with a client that tracks keys, while clients of both threads of `server` repeat a request.
 fn track_beside(server: &Server, request: &str, mut tracker: Client, check: impl FnOnce(&mut Client)) {
-    let others = [server.connect(), server.connect()].map(Mutex::new);
+    let others = [server.connect(), server.connect()];
     tracker.ask("HELLO 3");
     tracker.order("CLIENT TRACKING ON");
-    let repeat = |number: usize, traffic: &Traffic| {
-        while traffic.goes_on() {
-            others[number].lock().unwrap().ask(request);
-        }
-    };
-    Traffic::during(others.len(), repeat, |_| check(&mut tracker));
+    Traffic::repeating(others, |other| drop(other.ask(request)), |_| check(&mut tracker));
 }
 
 /// Skips pushes, and counts the messages about `f` among them.

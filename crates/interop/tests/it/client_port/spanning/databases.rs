@@ -35,7 +35,7 @@ fn flushall_and_swapdb_take_effect_on_all_shards_at_one_instant_and_reach_the_re
         let reads = std::iter::repeat_with(|| client.ask("mget k{a} k{b} k{c}")).take_while(|_| traffic.goes_on());
         reads.filter(|read| read.contains("nil") && read.contains('1')).count()
     };
-    let seen = Traffic::during(1, reader, |_| {
+    let seen = Traffic::during(0..1, reader, |_| {
         let mut client = shards.connect(0);
         for order in ["flushall", "swapdb 0 1"].repeat(10) {
             say(&mut client, &format!("mset k{{a}} 1 k{{b}} 1 k{{c}} 1; {order}"));

@@ -151,7 +151,7 @@ fn behaves_like_redis(primaries: usize, options: &str) -> Option<Hosts> {
             }
         }
     };
-    Traffic::during(1, digester, |_| {
+    Traffic::during(0..1, digester, |_| {
         for seed in (setting("QUORATE_SEED", 0)..).take(setting("QUORATE_REQUESTS", 4000).div_ceil(SESSION) as usize) {
             count += play(seed, &mut gateways, &mut others);
         }

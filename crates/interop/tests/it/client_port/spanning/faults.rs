@@ -80,7 +80,7 @@ fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
         let goal = tally.done.load(Relaxed) + 15;
         await_that("transfers go on", || tally.done.load(Relaxed) >= goal);
     };
-    Traffic::during(3, work, |_| {
+    Traffic::during(0..3, work, |_| {
         go_on();
         move_slots(shards.node(2), slot(b"a"), slot(b"a"), shards.node(1));
         await_data("the new owner has the account", || shards.node(1).ask("EXISTS 1{a}") == "1");

@@ -77,7 +77,7 @@ pub(super) fn a_lost_majority_is_recovered() -> Advice {
         cluster.strike(&Fault::LostDirectory(host));
     }
     await_healthy(cluster.running());
-    assert_eq!(cluster.count(0..10), 10);
+    cluster.require_keys(0..10);
     advice
 }
 
