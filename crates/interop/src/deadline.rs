@@ -6,6 +6,7 @@
 //!
 //! A write that never arrives looks like a late one. So a wait for data uses [`await_data`], which is never repeated.
 
+use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 /// Time limit for an operation that normally ends at once.
@@ -37,6 +38,18 @@ pub fn pause() {
 #[track_caller]
 pub fn await_that(what: &str, holds: impl FnMut() -> bool) {
     assert_in_time!(comes_true(holds), "timed out after 60 s waiting until {what}");
+}
+
+/// Repeats `ask` until its result fits, and returns that result.
+///
+/// # Panics
+/// Like [`await_that`]. The message has the last result.
+#[track_caller]
+pub fn await_result<T: Debug>(what: &str, mut ask: impl FnMut() -> T, mut fits: impl FnMut(&T) -> bool) -> T {
+    let mut last = None;
+    let is_in_time = comes_true(|| fits(last.insert(ask())));
+    assert_in_time!(is_in_time, "timed out after 60 s waiting until {what}: {last:?}");
+    last.expect("it has asked")
 }
 
 /// Like [`await_that`], for a condition that stays false if a write is lost: a replica has a key, or two datasets are equal.

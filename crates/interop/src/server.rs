@@ -170,6 +170,14 @@ impl Server {
         Server::configured(Make::Ours, &format!("{lines}\n{}", self.replicaof()))
     }
 
+    /// Starts a primary and a replica with `lines` in their configuration files, and waits for their link.
+    pub fn configured_pair(lines: &str) -> [Server; 2] {
+        let primary = Server::configured(Make::Ours, lines);
+        let replica = primary.replica(lines);
+        replica.await_link();
+        [primary, replica]
+    }
+
     /// Like [`Server::configured`], for a Sentinel.
     pub fn sentinel(make: Make, lines: &str) -> Server {
         let server = Server::prepare(localhost(free_port()));
@@ -226,6 +234,13 @@ impl Server {
             assert_in_time!(Instant::now() < deadline, "the process on port {} does not answer", self.port());
             pause();
         }
+    }
+
+    /// The same after the loss of a file in its directory.
+    pub fn restart_without(&mut self, name: &str) {
+        self.kill();
+        std::fs::remove_file(self.directory.join(name)).expect("the server has this file");
+        self.restart();
     }
 
     /// The same with another make or other options.

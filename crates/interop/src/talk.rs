@@ -121,6 +121,19 @@ impl Talk for Client {
     }
 }
 
+/// Fails the test unless the text has each of these parts.
+#[track_caller]
+pub fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in: {text}");
+    }
+}
+
+#[track_caller]
+pub fn assert_begins(text: &str, start: &str) {
+    assert!(text.starts_with(start), "{start:?} does not begin: {text}");
+}
+
 /// The value of a field in a text like that of INFO; empty if there is none.
 pub fn field<'t>(text: &'t str, name: &str) -> &'t str {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{Hosts, Origin};
-use crate::deadline::comes_true;
 use crate::sentinels::NAME;
-use crate::{Server, assert_in_time, field};
+use crate::{Server, await_result, field};
 
 type Verdict = Result<(), String>;
 
@@ -21,12 +20,7 @@ impl Hosts {
     /// If that takes more than 60 s. The message has the last flaw.
     #[track_caller]
     pub fn await_agreement(&self) {
-        let mut verdict = Ok(());
-        let agree = || {
-            verdict = self.check_agreement();
-            verdict.is_ok()
-        };
-        assert_in_time!(comes_true(agree), "the hosts don't agree after 60 s: {verdict:?}");
+        drop(await_result("the hosts agree", || self.check_agreement(), Result::is_ok));
     }
 
     fn check_agreement(&self) -> Verdict {

@@ -15,8 +15,8 @@ use quorate_interop::dashboard::count_up;
 use quorate_interop::faults::{Lan, are_possible};
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
-    Hosts, Make, Process, Ran, Server, Talk, await_data, await_that, binary, connect, free_port, http,
-    is_redis_installed, localhost, quorate, repository, try_ask,
+    Hosts, Make, Process, Ran, Server, Talk, assert_begins, assert_contains, await_data, await_that, binary, connect,
+    free_port, http, is_redis_installed, localhost, quorate, repository, try_ask,
 };
 use serde_json::Value;
 
@@ -115,8 +115,7 @@ fn a_node_that_is_cut_off_hears_nothing_and_catches_up_when_it_is_joined() {
     let local = Hosts::up("replication --nodes 3");
     let [primary, cut, other] = [0, 1, 2].map(|n| local.first_port() + n);
     let get = |port| connect(port).ask("GET a");
-    let said = local.must("chaos partition server-2");
-    assert!(said.starts_with("server-2 is cut off"), "{said}");
+    assert_begins(&local.must("chaos partition server-2"), "server-2 is cut off");
     assert!(local.must("chaos list").contains("is cut off"));
     connect(primary).order("SET a 1");
     await_data("the other replica has the key", || get(other) == "1");
@@ -142,8 +141,7 @@ fn cut_around_a_paused_node(local: &Hosts) {
         await_that("the list shows the paused node", || local.must("chaos list").contains("is paused"));
     };
     pause();
-    let said = local.must("chaos partition server-1");
-    assert!(said.starts_with("server-1 is cut off"), "{said}");
+    assert_begins(&local.must("chaos partition server-1"), "server-1 is cut off");
     assert!(local.must("chaos list").contains("is cut off"));
     local.must("chaos heal server-3");
     // Now this node drops the primary's packets, and must not go on when the partition ends without it.
@@ -265,8 +263,7 @@ fn up_says_that_port_6379_is_taken_and_names_another() {
     let in_own_network = || {
         let _other = TcpListener::bind("127.0.0.1:6379").unwrap();
         let local = Hosts::for_trial();
-        let said = local.must("up");
-        assert!(said.contains("Port 6379 is taken") && said.contains("Connect with: redis-cli -p 6390\n"), "{said}");
+        assert_contains(&local.must("up"), &["Port 6379 is taken", "Connect with: redis-cli -p 6390\n"]);
         await_that("that port takes a write", || try_ask(localhost(6390), "SET hello world") == "OK");
     };
     Lan::create(2).unwrap().within(0, in_own_network).unwrap();

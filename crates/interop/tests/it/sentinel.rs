@@ -18,13 +18,14 @@ use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::sentinels::{NAME, QUICK};
 use quorate_interop::writers::{Notice, Plan, Writers};
 use quorate_interop::{
-    Hosts, Make, Server, Talk, await_data, await_that, fake, free_port, http, items, median, setting, shown,
+    Hosts, Make, Server, Talk, assert_contains, await_data, await_that, fake, free_port, http, items, median, setting,
+    shown,
 };
 
 const ID: &str = "0123456789012345678901234567890123456789";
 
 /// The server recognises the connections of Sentinels by such names.
-fn observer(server: &Server) -> Client {
+pub(crate) fn observer(server: &Server) -> Client {
     let mut client = server.connect();
     client.order("CLIENT SETNAME sentinel-0a1b2c3d-cmd");
     client
@@ -205,8 +206,7 @@ fn only_a_user_with_the_rights_of_a_sentinel_may_publish_a_hello() {
     let hello = format!("127.0.0.1,{port},{},9,{NAME},127.0.0.1,{port},9", "1".repeat(40));
     let publish = format!("PUBLISH __sentinel__:hello {hello}");
     for name in ["app", "sentinel-1-cmd"] {
-        let reply = server.ask(&format!("AUTH app a; CLIENT SETNAME {name}; PING; {publish}"));
-        assert!(reply.contains("NOPERM"), "{reply}");
+        assert_contains(&server.ask(&format!("AUTH app a; CLIENT SETNAME {name}; PING; {publish}")), &["NOPERM"]);
     }
     assert_eq!(server.ask(&format!("AUTH watch w; {publish}")), "OK; 0");
 
@@ -273,7 +273,7 @@ fn a_configuration_that_was_cut_off_starts_no_sentinel() {
     std::fs::write(sentinel.file(), &text[..text.len() - 9]).unwrap();
     sentinel.spawn();
     assert!(!sentinel.await_end());
-    assert!(sentinel.log().contains("cut off"), "{}", sentinel.log());
+    assert_contains(&sentinel.log(), &["cut off"]);
     std::fs::write(sentinel.file(), &text).unwrap();
     sentinel.restart();
 }

@@ -1,6 +1,6 @@
 //! Tests that a client of a living gateway gets the true reply of each request, although the primary dies before it answers.
 
-use quorate_interop::{Hosts, Talk, await_that};
+use quorate_interop::{Hosts, Talk, assert_begins, await_that};
 
 use super::begin;
 
@@ -28,8 +28,7 @@ fn fail_over(nodes: &mut Hosts) {
     nodes.node(1).order("REPLICAOF NO ONE");
     for node in [0, 2] {
         // A member may have found the new primary by itself, which the reply then says.
-        let reply = nodes.node(node).ask(&format!("REPLICAOF 127.0.0.1 {}", nodes.node(1).port()));
-        assert!(reply.starts_with("OK"), "{reply}");
+        assert_begins(&nodes.node(node).ask(&format!("REPLICAOF 127.0.0.1 {}", nodes.node(1).port())), "OK");
     }
 }
 

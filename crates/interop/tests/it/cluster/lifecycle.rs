@@ -7,7 +7,7 @@ use quorate_client::Reply;
 use quorate_interop::harness::fault::Fault;
 use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::writers::{Plan, Writers};
-use quorate_interop::{Hosts, await_data, await_that};
+use quorate_interop::{Hosts, assert_contains, await_data, await_that};
 
 const PAIR: &str = "--cluster-shards 1 --cluster-replicas 1";
 const THREE_VOTERS: &str = "--cluster-shards 1 --cluster-replicas 2 --cluster-vote always";
@@ -39,8 +39,7 @@ fn an_empty_primary_waits_for_the_replica_that_has_its_keys() {
         assert!(cluster[primary].ask("SET new 1").starts_with("CLUSTERDOWN"));
         cluster[primary].figure("uptime_in_seconds") > 3
     });
-    let status = cluster[primary].tool("status @").said();
-    assert!(status.contains("waits for its replica"), "{status}");
+    assert_contains(&cluster[primary].tool("status @").said(), &["waits for its replica"]);
     cluster.start(replica);
     cluster.await_agreement();
     assert_eq!(cluster.owners_and_others().0, [replica]);
@@ -157,9 +156,7 @@ fn a_dead_node_can_be_deleted_and_joins_again_if_it_returns() {
 fn a_node_without_its_nodes_conf_takes_the_slots_of_its_keys() {
     let mut nodes = Hosts::form(1, 0, &[]);
     nodes.node(0).order("SET b 1; SAVE");
-    nodes.kill(0);
-    std::fs::remove_file(nodes[0].directory().join("nodes.conf")).unwrap();
-    nodes.start(0);
+    nodes[0].restart_without("nodes.conf");
     await_that("it owns one slot", || nodes.node(0).cluster_info("cluster_slots_assigned") == "1");
 }
 

@@ -5,7 +5,9 @@ use std::process::Stdio;
 
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::cluster::{addresses, keys_in, lone, start_all};
-use quorate_interop::{Make, Process, Ran, Server, Talk, Traffic, await_data, await_that, cluster, quorate, tool};
+use quorate_interop::{
+    Make, Process, Ran, Server, Talk, Traffic, assert_contains, await_data, await_that, cluster, quorate, tool,
+};
 use serde_json::Value;
 
 use super::{QUICK_GOSSIP, order_all};
@@ -21,8 +23,7 @@ fn run(nodes: &[Server], line: &str) -> Ran {
 
 fn form(makes: &[Make], replicas: usize) -> Option<Vec<Server>> {
     let nodes = start_all(makes, &QUICK_GOSSIP)?;
-    let told = cluster::create(&nodes, replicas);
-    assert!(told.contains("[OK] All 16384 slots covered."), "{told}");
+    assert_contains(&cluster::create(&nodes, replicas), &["[OK] All 16384 slots covered."]);
     nodes[0].write_keys(0..KEYS);
     Some(nodes)
 }

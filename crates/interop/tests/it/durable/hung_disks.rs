@@ -98,8 +98,7 @@ fn an_fsync_that_no_reply_waits_for_is_no_failure() {
     disk.hang();
     let is_served = || server.ask("INCR key").parse::<u64>().is_ok();
     await_that("INFO tells of the disk", || is_served() && server.info("disk_status") == "hangs");
-    let mut sentinel = server.connect();
-    sentinel.order("CLIENT SETNAME sentinel-1-cmd");
+    let mut sentinel = crate::sentinel::observer(&server);
     assert_eq!(sentinel.ask("PING"), "PONG");
 
     for priority in [7, 8, 9] {

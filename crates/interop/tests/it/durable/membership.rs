@@ -3,7 +3,9 @@
 
 use std::net::SocketAddr;
 
-use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, free_port, tool};
+use quorate_interop::{
+    Hosts, Make, Server, Talk, assert_begins, assert_contains, await_data, await_that, free_port, tool,
+};
 
 use super::*;
 
@@ -146,9 +148,7 @@ fn two_servers_without_their_votes_found_no_shard_beside_the_third() {
 fn the_only_replica_returns_without_its_directory() {
     let [primary, mut replica] = shard("");
     set(&primary, "order", "paid");
-    replica.kill();
-    std::fs::remove_file(replica.directory().join("sync-set.conf")).unwrap();
-    replica.restart();
+    replica.restart_without("sync-set.conf");
     await_value(&replica, "order", "paid");
     set(&primary, "order", "shipped");
     await_members(&primary, 2);
@@ -286,8 +286,7 @@ fn a_replica_answers_reads_at_once_only_while_its_primary_lacks_the_directive() 
 fn a_replica_with_priority_0_deposes_nobody() {
     let [primary, replica] = shard("");
     replica.order("CONFIG SET replica-priority 0");
-    let refusal = replica.ask("REPLICAOF NO ONE");
-    assert!(refusal.contains("replica-priority 0"), "{refusal}");
+    assert_contains(&replica.ask("REPLICAOF NO ONE"), &["replica-priority 0"]);
     set(&primary, "key", "old");
     replica.order("CONFIG SET replica-priority 1; REPLICAOF NO ONE");
     set(&replica, "key", "new");
@@ -307,8 +306,7 @@ fn a_server_that_loads_refuses_to_be_forced() {
     server.configure(&format!("{DURABLE}\nkey-load-delay 10000"));
     server.spawn();
     await_that("the server loads", || server.info("loading") == "1");
-    let reply = server.try_ask("SYNCSET FORCE");
-    assert!(reply.starts_with("LOADING"), "{reply}");
+    assert_begins(&server.try_ask("SYNCSET FORCE"), "LOADING");
 }
 
 #[test]

@@ -122,10 +122,9 @@ fn check_reader([primary, reader, replica]: [&Server; 3], key: &str, await_write
 
 /// A long string is not in its reader's buffer at first. `reader` must be a client whose replies wait.
 fn check_long_string(primary: &Server, replica: &Server, mut reader: Wire) {
-    let mut writer = primary.wire();
     let value = "x".repeat(20_000);
     replica.signal("-STOP");
-    writer.say(&format!("SET long {value}"));
+    let mut writer = primary.saying(&format!("SET long {value}"));
     primary.await_turns();
     reader.say("*2\r\n$3\r\nGET\r\n$4\r\nlong");
     primary.await_turns();
@@ -158,9 +157,7 @@ fn check_choice(primary: &Server, replica: &Server) {
 
 #[test]
 fn no_client_learns_of_a_write_before_all_replicas_have_it() {
-    let primary = Server::configured(Make::Ours, DURABLE);
-    let replica = primary.replica(DURABLE);
-    replica.await_link();
+    let [primary, replica] = Server::configured_pair(DURABLE);
     let chained = replica.replica(DURABLE);
     primary.await_info("sync_repl_members", "3");
     assert_eq!(chained.info("master_port"), primary.port().to_string(), "only replicas of the primary are members");
@@ -197,10 +194,7 @@ fn a_reply_whose_write_is_on_disk_goes_on_waiting_for_the_replica() {
 
 #[test]
 fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
-    const ASYNCHRONOUS: &str = "network-threads 1\nrepl-ping-replica-period 3600";
-    let primary = Server::configured(Make::Ours, ASYNCHRONOUS);
-    let replica = primary.replica(ASYNCHRONOUS);
-    replica.await_link();
+    let [primary, replica] = Server::configured_pair("network-threads 1\nrepl-ping-replica-period 3600");
     let mut careful = primary.wire();
     let mut other = primary.wire();
     careful.ask("CLIENT SYNC-REPLICATION ON", "+OK\r\n");
@@ -240,14 +234,12 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
     replica.signal("-CONT");
 
     await_that("the target has the slot", has_slot);
-    let mut writer = target.wire();
-    writer.say("SET b new");
+    let mut writer = target.saying("SET b new");
     await_that("the write waits", || {
         // The target redirects until its claim is on disk.
         if !writer.is_silent() {
             writer.expect("-MOVED 3300 ");
-            writer = target.wire();
-            writer.say("SET b new");
+            writer = target.saying("SET b new");
         }
         target.figure("planned_waiting_requests") > 0
     });

@@ -3,7 +3,10 @@
 use std::io::Read as _;
 use std::process::{Command, Stdio};
 
-use quorate_interop::{Make, Process, Server, Wire, await_that, fake, free_port, quorate, side_by_side, tool};
+use quorate_interop::{
+    Make, Process, Server, Wire, assert_contains, await_result, await_that, fake, free_port, quorate, side_by_side,
+    tool,
+};
 
 use super::*;
 
@@ -84,11 +87,8 @@ fn only_a_record_of_the_last_process_shows_that_the_files_have_all_acknowledged_
         replica.kill();
         replica.configure(&format!("{ALWAYS}\nno-appendfsync-on-rewrite no"));
         replica.restart();
-        let mut answer = String::new();
-        await_that("it has judged its files", || {
-            answer = answer_to_candidate(&replica);
-            answer.contains(" complete ") || answer.contains(" lacking ")
-        });
+        let is_judged = |answer: &String| answer.contains(" complete ") || answer.contains(" lacking ");
+        let answer = await_result("it has judged its files", || answer_to_candidate(&replica), is_judged);
         assert_eq!(answer.contains(" complete "), *is_intact, "ending {number}: {answer}");
         assert!(!is_intact || keys(&replica) == 1, "ending {number}");
     });
@@ -121,8 +121,7 @@ fn members_keep_their_writes_from_a_primary_without_the_directive_until_they_lea
 
     member.order("SYNCSET LEAVE");
     member.await_link();
-    let status = tool(&format!("status {}", plain.address())).said();
-    assert!(status.contains("writes are not durable"), "{status}");
+    assert_contains(&tool(&format!("status {}", plain.address())).said(), &["writes are not durable"]);
 }
 
 #[test]
@@ -151,8 +150,7 @@ fn a_second_server_in_the_same_directory_does_not_start() {
     let mut second = quorate(&format!("server --bind 127.0.0.1 --port {} --sync-replication yes --dir", free_port()));
     let mut second = Process::start(second.arg(first.directory()).stdout(Stdio::piped()));
     assert_eq!(second.await_end(), Some(1));
-    let said = std::io::read_to_string(second.stdout.take().unwrap()).unwrap();
-    assert!(said.contains("Another process uses"), "{said}");
+    assert_contains(&std::io::read_to_string(second.stdout.take().unwrap()).unwrap(), &["Another process uses"]);
 }
 
 /// Starts a server with a copy of the directory of `original`. It must end, and name the original.

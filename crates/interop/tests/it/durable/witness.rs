@@ -7,7 +7,9 @@ use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::sentinels::QUICK;
 use quorate_interop::writers::{Plan, Writers};
-use quorate_interop::{Hosts, Server, Talk, await_data, await_that, fake, free_port, side_by_side, tool};
+use quorate_interop::{
+    Hosts, Server, Talk, assert_begins, assert_contains, await_data, await_that, fake, free_port, side_by_side, tool,
+};
 
 use super::{is_complete, members, set, voters};
 
@@ -124,8 +126,7 @@ fn a_restarted_sentinel_remembers_its_vote() {
     let voter = reply.split_once(" 7 granted ").unwrap_or_else(|| panic!("{reply}")).0;
     sentinel.restart();
     for (candidate, verdict) in [(&second, "refused"), (&first, "granted")] {
-        let reply = elect(&sentinel, candidate);
-        assert!(reply.starts_with(&format!("{voter} 7 {verdict} ")), "{reply}");
+        assert_begins(&elect(&sentinel, candidate), &format!("{voter} 7 {verdict} "));
     }
 }
 
@@ -225,9 +226,8 @@ fn a_sentinel_takes_back_a_server_that_returns_as_a_primary_without_its_director
     let mut deployment = watched("", quick);
     let replica = &mut deployment[1];
     replica.kill();
-    std::fs::remove_file(replica.directory().join("sync-set.conf")).unwrap();
     replica.edit(|text| text.replace("replicaof", "# replicaof"));
-    replica.restart();
+    replica.restart_without("sync-set.conf");
     replica.await_link();
 }
 
@@ -246,8 +246,7 @@ fn a_sentinel_of_redis_replaces_a_primary_that_returns_empty_after_a_long_time()
     primary.restart();
     await_that("the primary refuses requests", || primary.try_ask("GET counter").starts_with("NOREPLICAS"));
 
-    let first_ping = primary.ask("CLIENT SETNAME sentinel-01234567-cmd; PING");
-    assert!(first_ping.contains("; NOREPLICAS"), "{first_ping}");
+    assert_contains(&primary.ask("CLIENT SETNAME sentinel-01234567-cmd; PING"), &["; NOREPLICAS"]);
 
     sentinel.edit(|text| text.replace("mymaster 20000", "mymaster 300"));
     sentinel.restart();

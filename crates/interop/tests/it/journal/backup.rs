@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_interop::delay::distant;
 use quorate_interop::s3::{S3, SECRET_KEY};
-use quorate_interop::{Server, Talk as _, await_that, side_by_side};
+use quorate_interop::{Server, Talk as _, assert_contains, await_that, side_by_side};
 
 use super::bank::Layout::Spread;
 use super::bank::{Bank, audit, require};
@@ -280,8 +280,7 @@ fn a_restore_names_a_standby_asks_before_an_eviction_and_counts_expiring_keys_ap
     let restore = format!("backup restore archive {}", target.address());
     tools.run(&restore).require(1, "would evict keys");
     target.order("CONFIG SET maxmemory 0");
-    let said = tools.must(&restore);
-    assert!(said.contains("from a standby") && said.contains("3000 keys that never expire and at most 1 "), "{said}");
+    assert_contains(&tools.must(&restore), &["from a standby", "3000 keys that never expire and at most 1 "]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Hosts, Server, Talk, await_data, await_that, fields, items, shown};
+use quorate_interop::{Hosts, Server, Talk, assert_contains, await_data, await_that, fields, items, shown};
 
 fn eval(client: &mut Client, script: &str, rest: &[&str]) -> Reply {
     client.call(&[&["EVAL", script], rest].concat()).unwrap()
@@ -54,8 +54,7 @@ fn the_cache_keeps_500_scripts_of_eval_and_all_that_were_loaded() {
     for number in 1..=700 {
         assert_eq!(eval(&mut client, &format!("return {number}"), &["0"]), Reply::Int(number));
     }
-    let info = client.ask("INFO");
-    assert!(info.contains("number_of_cached_scripts:501\r") && info.contains("evicted_scripts:200\r"), "{info}");
+    assert_contains(&client.ask("INFO"), &["number_of_cached_scripts:501\r", "evicted_scripts:200\r"]);
     assert_eq!(client.ask(&format!("EVALSHA {loaded} 0")), "0");
     assert!(client.ask("EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0").starts_with("NOSCRIPT"));
 }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use quorate_interop::Make::Ours;
 use quorate_interop::cluster::EVEN;
-use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, cluster, is_redis_installed, side_by_side};
+use quorate_interop::{
+    Hosts, Make, Server, Talk, assert_contains, await_data, await_that, cluster, is_redis_installed, side_by_side,
+};
 
 /// Forms a cluster in which the first three nodes have a third of the slots each. A further node follows the one three places before
 /// it. `options` are those of the first nodes. `None` if a server is not installed.
@@ -25,8 +27,7 @@ fn clients_learn_the_addresses_that_valkey_nodes_announce_for_them() {
     let slots = |node: &Server| node.connect().reply("CLUSTER SLOTS");
     await_that("both makes of nodes tell clients the same", || slots(&nodes[0]) == slots(&nodes[1]));
     assert_eq!(nodes[0].ask("GET c"), "MOVED 7365 127.0.0.7:7777");
-    let lines = nodes[0].ask("CLUSTER NODES");
-    assert!(lines.contains(" 127.0.0.7:7777@"), "{lines}");
+    assert_contains(&nodes[0].ask("CLUSTER NODES"), &[" 127.0.0.7:7777@"]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use quorate_interop::cluster::lone;
-use quorate_interop::{Make, Server, Talk, await_that, binary, fields, free_port, items, shown};
+use quorate_interop::{Make, Server, Talk, assert_contains, await_that, binary, fields, free_port, items, shown};
 
 use crate::server::acl::call;
 
@@ -75,8 +75,7 @@ fn lines_of_redis_8_10_and_valkey_9_2_start_the_server_and_survive_a_rewrite() {
         server.order("CONFIG REWRITE");
         server.restart();
     }
-    let refusal = server.ask("CONFIG SET tls-expected-peer-name db.example");
-    assert!(refusal.contains("can't ignore it safely"), "{refusal}");
+    assert_contains(&server.ask("CONFIG SET tls-expected-peer-name db.example"), &["can't ignore it safely"]);
 }
 
 const VALUES: [&str; 13] =

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::lone;
-use quorate_interop::{Make, Server, Talk, await_data, await_that, cluster, free_port, items, shown};
+use quorate_interop::{Make, Server, Talk, assert_contains, await_data, await_that, cluster, free_port, items, shown};
 
 /// The beginnings of names that are missing on purpose, with the reason.
 const KNOWN: &[(&str, &str)] = &[
@@ -113,8 +113,7 @@ fn the_figures_of_a_sentinel_change() {
     await_that("the rates are known", || {
         client.figure("instantaneous_ops_per_sec") > 0 && client.figure("instantaneous_eventloop_cycles_per_sec") > 0
     });
-    let list = client.ask("CLIENT LIST");
-    assert!(list.contains(" cmd=subscribe ") && list.contains(" cmd=client|list "), "{list}");
+    assert_contains(&client.ask("CLIENT LIST"), &[" cmd=subscribe ", " cmd=client|list "]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests that a migration which fails loses no data, and that nothing is dropped without a word.
 
 use quorate_interop::cluster::lone;
-use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, cluster, tool};
+use quorate_interop::{Hosts, Make, Server, Talk, assert_contains, await_data, await_that, cluster, tool};
 
 /// The slot of the tag `{b}`.
 const SLOT: u16 = 3300;
@@ -107,8 +107,7 @@ fn a_server_keeps_its_own_keys_when_it_refuses_a_snapshot() {
         server.ask("SET own 1");
         server.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
         await_that("the snapshot is refused", || is_stuck(&server));
-        let info = server.ask("INFO replication");
-        assert!(info.contains("'slots'") && info.contains("array"), "{info}");
+        assert_contains(&server.ask("INFO replication"), &["'slots'", "array"]);
         assert_eq!(["GET own", "DBSIZE"].map(|line| server.ask(line)), ["1", "1"]);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_interop::{Hosts, Make, Server, Talk, await_that};
+use quorate_interop::{Hosts, Make, Server, Talk, assert_contains, await_that};
 
 const ALL: [Make; 3] = [Make::Ours, Make::Valkey, Make::Redis86];
 const LIKE_VALKEY: [Make; 2] = [Make::Ours, Make::Valkey];
@@ -220,8 +220,7 @@ fn logs_and_scripts_are_shown_as_by_valkey() {
             ("COMMANDLOG GET 1 large-request", "[]"),
             ("COMMANDLOG GET 1 x", "ERR type should be one of the following: slow, large-request, large-reply"),
         ]);
-        let latest = client.ask("COMMANDLOG GET 1 slow");
-        assert!(latest.contains(" [PING] "), "{latest}");
+        assert_contains(&client.ask("COMMANDLOG GET 1 slow"), &[" [PING] "]);
     }
 }
 

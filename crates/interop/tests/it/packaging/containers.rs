@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use quorate_interop::{
-    Hosts, Make, Process, Ran, Server, await_that, binary, free_port, localhost, peers, quorate, repository, signal,
-    tool, try_ask,
+    Hosts, Make, Process, Ran, Server, assert_begins, await_that, binary, free_port, localhost, peers, quorate,
+    repository, signal, tool, try_ask,
 };
 
 use super::read;
@@ -49,8 +49,7 @@ fn the_image_runs_every_command() {
         }
     }
     assert!(seen > 15, "{seen}");
-    let said = Ran::of(&mut docker_run(place.path(), "--version")).must();
-    assert!(said.starts_with("Redis server v="), "{said}");
+    assert_begins(&Ran::of(&mut docker_run(place.path(), "--version")).must(), "Redis server v=");
 }
 
 #[test]

@@ -11,7 +11,7 @@ mod loads;
 mod site;
 mod story;
 
-use quorate_interop::{assert_in_time, await_that, setting};
+use quorate_interop::{assert_contains, assert_in_time, await_that, setting};
 
 use self::site::Site;
 use self::story::{Entry, Form, Incident, Load, Pace, Scene, Story, Work};
@@ -66,8 +66,7 @@ fn a_proxy_follows_the_limit_of_its_container() {
     assert!(refusal.ends_with("--max-memory of the proxy, which allows 16777216 bytes"), "{refusal}");
     site.resize_proxy(256 << 20);
     await_that("the proxy takes the request", || site.try_write(17 << 20).is_none());
-    let refusal = site.try_write(50 << 20).unwrap();
-    assert!(refusal.contains("maxmemory-clients of the primary"), "{refusal}");
+    assert_contains(&site.try_write(50 << 20).unwrap(), &["maxmemory-clients of the primary"]);
 }
 
 #[test]

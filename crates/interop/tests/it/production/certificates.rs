@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_interop::certificates::Authority;
-use quorate_interop::{Hosts, Make, Process, await_that, free_port, quorate, tool};
+use quorate_interop::{Hosts, Make, Process, assert_contains, await_that, free_port, quorate, tool};
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 
 use super::operator::{await_text, written, written_for_cli};
@@ -69,8 +69,7 @@ fn hosts_replace_expired_certificates_by_themselves_and_refuse_those_of_others()
     copy_identity(&shop, "other/#.1/node", "host1/node");
     copy_identity(&shop, "host3/node", "host2/node");
     for (host, reason) in [(1, "no CA in ca.crt"), (2, "is not for")] {
-        let reply = shop.ask(host, 6380, "config set tls-cert-file node.crt");
-        assert!(reply.contains(reason), "{reply}");
+        assert_contains(&shop.ask(host, 6380, "config set tls-cert-file node.crt"), &[reason]);
         await_that("the status shows the refusal", || shop.status().out.contains(reason));
     }
 }

@@ -117,9 +117,7 @@ pub(crate) fn a_refused_copy_replaces_its_original_only_on_request_and_all_hosts
 }
 
 pub(crate) fn a_sentinel_with_a_copied_file_is_refused_until_it_follows_its_advice() -> Advice {
-    let primary = Server::configured(Make::Ours, "repl-diskless-sync-delay 0");
-    let replica = primary.replica("");
-    replica.await_link();
+    let [primary, _replica] = Server::configured_pair("repl-diskless-sync-delay 0");
     let lines = format!("sentinel monitor m 127.0.0.1 {} 2", primary.port());
     let [first, second] = [(); 2].map(|()| Server::sentinel(Make::Ours, &lines));
     await_that("they know each other", || {

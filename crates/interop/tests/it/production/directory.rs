@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
-use quorate_interop::{Hosts, Make, Process, Server, await_that, free_port, http, is_healthy};
+use quorate_interop::{Hosts, Make, Process, Server, await_result, await_that, free_port, http, is_healthy};
 
 use super::operator::{await_output, run, shell, written, written_for_cli};
 
@@ -168,14 +168,11 @@ fn the_advice_of_the_dashboard_works_in_another_directory() {
     shop.roles();
     shop.kill(2);
     shop.kill(3);
-    let mut advice = None;
-    await_that("the page advises a recovery", || {
-        let problems = http::json(port, "/api/state").unwrap_or_default()["problems"].to_string();
-        advice = problems.split_once("quorate cluster recover ").map(|(_, rest)| rest.to_owned());
-        advice.is_some()
-    });
-    let advice = advice.unwrap();
-    let arguments = &advice[..advice.find(":6380").expect(&advice) + ":6380".len()];
+    const COMMAND: &str = "quorate cluster recover ";
+    let problems = || http::json(port, "/api/state").unwrap_or_default()["problems"].to_string();
+    let problems = await_result("the page advises a recovery", problems, |text| text.contains(COMMAND));
+    let (_, advice) = problems.split_once(COMMAND).unwrap();
+    let arguments = &advice[..advice.find(":6380").expect(advice) + ":6380".len()];
     await_output(&shop, &format!("cd / && quorate cluster recover {arguments} --dry-run"), "");
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate_interop::{Hosts, Process, Server, await_that};
+use quorate_interop::{Hosts, Process, Server, await_result, await_that};
 
 use super::operator::{await_text, parts_of, run, shell, written_for_cli};
 
@@ -15,11 +15,8 @@ fn write(shop: &Hosts, key: &str) {
 fn start_and_require(shop: &mut Hosts, key: &str) {
     shop.start_all(HOSTS);
     write(shop, "probe");
-    let mut reply = String::new();
-    await_that("the store answers", || {
-        reply = shop.ask(1, 6379, &format!("exists {key}"));
-        reply.parse::<u8>().is_ok()
-    });
+    let exists = || shop.ask(1, 6379, &format!("exists {key}"));
+    let reply = await_result("the store answers", exists, |reply| reply.parse::<u8>().is_ok());
     assert_eq!(reply, "1", "{key}");
 }
 

@@ -156,8 +156,7 @@ fn a_wrong_setup_is_named() {
     let alone = Server::start(&[]);
     let mut waiting = Server::launch_proxy(&alone.address().to_string());
     waiting.await_log("needs a cluster");
-    waiting.signal("-TERM");
-    assert_eq!(waiting.await_exit_code(), Some(0));
+    assert!(waiting.shut_down());
     tool(&format!("proxy 127.0.0.1:1 --listen {}", alone.address())).require(1, "can't listen");
     let older = Server::start(&["--rename-command", "gateway", "other"]);
     let proxy = Server::launch_proxy(&format!("{} -a secret", older.address()));

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Hosts, Make, Process, Ran, await_that, http, is_redis_installed, try_ask};
+use quorate_interop::{Hosts, Make, Process, Ran, await_result, await_that, http, is_redis_installed, try_ask};
 
 use super::operator::{await_output, commands, shell};
 
@@ -48,12 +48,7 @@ impl Counter {
 
     /// Returns the pause.
     fn move_to(&mut self, door: &Door) -> Duration {
-        let mut pause = None;
-        await_that("the application writes again", || {
-            pause = self.increment(door);
-            pause.is_some()
-        });
-        pause.unwrap()
+        await_result("the application writes again", || self.increment(door), Option::is_some).unwrap()
     }
 }
 

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::addresses;
 use quorate_interop::harness::runs::in_parallel;
-use quorate_interop::{Make, Process, Ran, Server, await_that, binary, quorate, tool};
+use quorate_interop::{Make, Process, Ran, Server, assert_contains, await_that, binary, quorate, tool};
 
 /// Prepares `quorate lock`. The variable lists these servers.
 fn prepare(variable: &str, servers: &[&Server], line: &str) -> Command {
@@ -79,8 +79,7 @@ fn a_command_whose_lock_is_lost_is_ended() {
     Ran::of(&mut lock(&servers, "r --wait 1500ms -- true")).require(120, "");
     servers.truncate(1);
     assert_eq!(holder.await_end(), Some(121));
-    let errors = std::io::read_to_string(holder.stderr.take().unwrap()).unwrap();
-    assert!(errors.contains("is lost"), "{errors}");
+    assert_contains(&std::io::read_to_string(holder.stderr.take().unwrap()).unwrap(), &["is lost"]);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::mpsc::channel;
 
 use quorate_interop::fake::EMPTY_SNAPSHOT;
-use quorate_interop::{Server, TIMEOUT, Talk, await_that, fake, side_by_side};
+use quorate_interop::{Server, TIMEOUT, Talk, await_result, await_that, fake, side_by_side};
 
 const MARK: &str = "0123456789abcdef0123456789abcdef01234567";
 /// The offset at which each played snapshot is taken.
@@ -38,11 +38,8 @@ fn suffer(options: &[&str], name: &str, answer: Vec<u8>, close: bool, keys_left:
         hears.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("{name}: the replica never {time}"));
     }
     // The replica may have asked for another snapshot, which takes a moment to load.
-    let mut said = String::new();
-    await_that(&format!("{name}: the replica answers"), || {
-        said = client.ask("PING");
-        !said.starts_with("LOADING")
-    });
+    let what = format!("{name}: the replica answers");
+    let said = await_result(&what, || client.ask("PING"), |said| !said.starts_with("LOADING"));
     assert_eq!(said, "PONG", "{name}");
     let used = client.figure("used_memory");
     assert!(used < 64 << 20, "{name}: {used} bytes");

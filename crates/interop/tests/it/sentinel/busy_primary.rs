@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::sentinels::QUICK;
-use quorate_interop::{Hosts, Talk, assert_in_time, await_that, is_redis_installed, pause, setting};
+use quorate_interop::{Hosts, Talk, assert_contains, assert_in_time, await_that, is_redis_installed, pause, setting};
 
 use super::observer;
 
@@ -53,8 +53,7 @@ fn a_script_that_runs_for_long_is_no_reason(server_lines: &str) {
     await_that("the script blocks all clients", || deployment.servers[0].try_ask("GET any").starts_with("BUSY"));
     nobody_minds(&deployment, for_a_while());
     assert_eq!(observer.ask("PING"), "PONG");
-    let info = observer.ask("INFO");
-    assert!(info.contains("role:master") && info.contains("data_plane:ok"), "{info}");
+    assert_contains(&observer.ask("INFO"), &["role:master", "data_plane:ok"]);
     observer.order("SCRIPT KILL");
     script.expect("-");
     nobody_minds(&deployment, || deployment.servers[0].call(&["GET", "any"]) == Some(Reply::Null));

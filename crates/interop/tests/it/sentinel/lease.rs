@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::{Hosts, Server, Talk, await_that};
+use quorate_interop::{Hosts, Server, Talk, assert_contains, await_that};
 
 use super::{ID, observer};
 
@@ -102,7 +102,7 @@ fn under_other_sentinels_nothing_is_held_back_but_after_a_freeze() {
     // The running Sentinel still names this primary, so the write goes through.
     primary.order("SET key two");
     primary.await_log("Writes go on");
-    assert!(primary.log().contains("Writes are held back"), "{}", primary.log());
+    assert_contains(&primary.log(), &["Writes are held back"]);
 }
 
 #[test]

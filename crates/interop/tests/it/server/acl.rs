@@ -7,7 +7,9 @@ use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::peers::has_program;
 use quorate_interop::sentinels::{NAME, QUICK};
-use quorate_interop::{Hosts, Make, Ran, Server, Talk, await_data, await_that, items, shown};
+use quorate_interop::{
+    Hosts, Make, Ran, Server, Talk, assert_begins, assert_contains, await_data, await_that, items, shown,
+};
 
 /// A `_` stands for a space within a word.
 pub(crate) fn call(client: &mut Client, line: &str) -> Reply {
@@ -203,8 +205,7 @@ fn what_is_denied_is_denied_wherever_it_is_asked() {
     let reason = "no longer allowed for the following reason: no permission to execute the command";
     assert!(told.contains(reason), "{told}");
     assert_eq!(server.ask("GET a"), "1");
-    let log = server.ask("ACL LOG 1");
-    assert!(log.contains("reason command context multi object set username u"), "{log}");
+    assert_contains(&server.ask("ACL LOG 1"), &["reason command context multi object set username u"]);
     assert_eq!(["acl_access_denied_cmd", "acl_access_denied_key"].map(|name| server.figure(name)), [4, 3]);
 }
 
@@ -265,8 +266,7 @@ fn users_outlive_a_restart_in_either_file() {
     server.order("ACL LOAD");
     assert_eq!(client.ask("PING"), "PONG", "ACL LOAD must keep the clients of users that remain");
     std::fs::write(&users, "user u +nosuch\nuser u on").unwrap();
-    let told = server.ask("ACL LOAD");
-    assert!(told.starts_with("ERR users.acl:1: Error in applying operation '+nosuch': Unknown command"), "{told}");
+    assert_begins(&server.ask("ACL LOAD"), "ERR users.acl:1: Error in applying operation '+nosuch': Unknown command");
     assert!(server.ask("ACL LIST").contains("user u on"));
 }
 
@@ -403,8 +403,7 @@ fn a_sentinel_has_users_too() {
         ("AUTH ops p; ACL WHOAMI", "OK; ops"),
         ("SUBSCRIBE +odown", "[subscribe +odown 1]"),
     ]);
-    let log = sentinel.ask("ACL LOG");
-    assert!(log.contains("object sentinel|myid username ops"), "{log}");
+    assert_contains(&sentinel.ask("ACL LOG"), &["object sentinel|myid username ops"]);
     sentinel.order("SENTINEL FLUSHCONFIG");
     let list = sentinel.ask("ACL LIST");
     assert!(list.contains("user ops on #") && list.contains("+acl|whoami"), "{list}");

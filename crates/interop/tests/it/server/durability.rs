@@ -182,10 +182,8 @@ fn zeros_that_a_power_failure_has_left_at_the_end_are_cut_off() {
 
 #[test]
 fn after_a_crash_both_sides_go_on_where_they_were() {
-    let mut primary = Server::configured(Make::Ours, ALWAYS);
-    let mut replica = primary.replica(ALWAYS);
+    let [mut primary, mut replica] = Server::configured_pair(ALWAYS);
     let offset = |server: &Server| server.figure("master_repl_offset");
-    replica.await_link();
     replica.await_info("aof_rewrites", "1");
     primary.connect().fill(1, (0..200).map(|number| format!("SET key:{number} value")));
     await_data("the replica has all writes", || offset(&replica) >= offset(&primary));

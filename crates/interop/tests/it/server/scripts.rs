@@ -1,7 +1,7 @@
 //! Scripts and functions, on a server with several network threads.
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Server, Talk, await_that, side_by_side};
+use quorate_interop::{Server, Talk, await_result, side_by_side};
 
 pub(crate) const ENDLESS: &str = "while true do end";
 
@@ -19,12 +19,7 @@ pub(crate) fn begin_script(client: &mut Client, source: &str, keys: &[&str]) {
 
 /// Waits for a -BUSY reply and returns it.
 pub(crate) fn await_busy(client: &mut Client) -> String {
-    let mut reply = String::new();
-    await_that("a script is busy", || {
-        reply = client.ask("GET elsewhere");
-        reply.starts_with("BUSY")
-    });
-    reply
+    await_result("a script is busy", || client.ask("GET elsewhere"), |reply| reply.starts_with("BUSY"))
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::process::Stdio;
 
 use quorate_interop::certificates::Authority;
-use quorate_interop::{Make, Process, Ran, Wire, await_that, quorate};
+use quorate_interop::{Make, Process, Ran, Wire, await_result, quorate};
 
 /// The exit status of `quorate status` if no node answered.
 const UNKNOWN: i32 = 3;
@@ -38,11 +38,7 @@ fn a_cluster_is_asked_under_the_name_on_the_command_line() {
     let node = format!("localhost:{}", listener.local_addr().unwrap().port());
     let mut check = quorate(&format!("cluster check {node} --tls --cacert {}", authority.path("ca.crt")));
     let mut check = Process::start(check.stderr(Stdio::null()));
-    let mut accepted = None;
-    await_that("the command connects", || {
-        accepted = listener.accept().ok();
-        accepted.is_some()
-    });
+    let accepted = await_result("the command connects", || listener.accept(), Result::is_ok);
     let Wire(mut socket) = Wire::over(accepted.unwrap().0);
     let mut header = [0; 5];
     socket.read_exact(&mut header).unwrap();

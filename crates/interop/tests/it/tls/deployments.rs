@@ -5,7 +5,9 @@ use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::certificates::Authority;
 
 use quorate_interop::sentinels::NAME;
-use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, free_port, is_redis_installed, shown, tool};
+use quorate_interop::{
+    Hosts, Make, Server, Talk, assert_contains, await_data, await_that, free_port, is_redis_installed, shown, tool,
+};
 
 fn fail_over(last: Make) {
     if last == Redis && !is_redis_installed() {
@@ -91,8 +93,7 @@ fn a_cluster_whose_bus_is_encrypted_works_and_tells_each_client_the_ports_of_its
     let over_tls = encrypted.ask("CLUSTER NODES");
     assert!(lines.contains(&format!("127.0.0.1:{plain}@")) && !lines.contains(&format!("127.0.0.1:{tls}@")), "{lines}");
     assert!(over_tls.contains(&format!("127.0.0.1:{tls}@")), "{over_tls}");
-    let conf = first.read("nodes.conf");
-    assert!(conf.contains(&format!("127.0.0.1:{tls}@")) && conf.contains(&format!(",tcp-port={plain}")), "{conf}");
+    assert_contains(&first.read("nodes.conf"), &[&format!("127.0.0.1:{tls}@"), &format!(",tcp-port={plain}")]);
     let run = |command: &str| tool(&format!("{command} 127.0.0.1:{entry} {}", authority.flags()));
     run("cluster check").require(0, &format!("127.0.0.1:{tls}"));
     // One of the shards has no replica.

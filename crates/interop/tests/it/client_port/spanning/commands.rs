@@ -1,7 +1,7 @@
 //! Commands, transactions and scripts over shards give the replies of one server, with one time and one cache of scripts.
 //! The balancer brings the keys that they use together onto one shard.
 
-use quorate_interop::{Hosts, Server, Talk, await_that};
+use quorate_interop::{Hosts, Server, Talk, assert_contains, await_that};
 
 use super::{eval, form, say, sum};
 use crate::cluster::order_all;
@@ -162,8 +162,7 @@ fn small_keys_move_to_the_deep_queue_that_requests_use_them_with() {
         || say(&mut client, "multi; lmove queue{a} queue{a} left right; incr taken{b}; incr c,=\u{e4}{c}; exec");
 
     step();
-    let hottest = shards.node(0).ask("INFO spanning");
-    assert!(hottest.contains("slot=7365,requests=1,key=c\\x2c\\x3d\\xc3\\xa4{c}\r\n"), "{hottest}");
+    assert_contains(&shards.node(0).ask("INFO spanning"), &["slot=7365,requests=1,key=c\\x2c\\x3d\\xc3\\xa4{c}\r\n"]);
     let mut limited = shards.node(0).connect();
     let hidden = say(&mut limited, "acl setuser watcher on nopass +info; auth watcher -; info spanning");
     assert!(hidden.contains("slot=7365,requests=1\r\n") && !hidden.contains("key="), "{hidden}");

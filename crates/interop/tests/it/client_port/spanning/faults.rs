@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::slot;
-use quorate_interop::{Hosts, Server, TIMEOUT, Talk, Traffic, await_data, await_that, localhost, shown, side_by_side};
+use quorate_interop::{
+    Hosts, Server, TIMEOUT, Talk, Traffic, assert_contains, await_data, await_that, localhost, shown, side_by_side,
+};
 use quorate_stdx::Rng;
 
 use super::{form, say, sum};
@@ -135,8 +137,7 @@ fn a_vote_survives_restarts_and_rewrites_and_locks_its_slot_until_the_decider_an
         shards.start(2);
         let node = shards.node(2);
         await_that("the votes are loaded", || node.figure("loading") == 0 && node.figure("txn_locked_slots") == 2);
-        let rewrite = node.ask(&format!("config set aof-use-rdb-preamble {preamble}; bgrewriteaof"));
-        assert!(rewrite.contains("started"), "{rewrite}");
+        assert_contains(&node.ask(&format!("config set aof-use-rdb-preamble {preamble}; bgrewriteaof")), &["started"]);
         node.await_info("aof_rewrites", "1");
         node.await_info("aof_rewrite_in_progress", "0");
     }

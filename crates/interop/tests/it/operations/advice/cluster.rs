@@ -26,9 +26,7 @@ fn first_address(nodes: &[Server]) -> String {
 /// Restarts a node at its address with a new ID, and returns the old one.
 fn restart_blank(node: &mut Server) -> String {
     let id = node.id();
-    node.kill();
-    std::fs::remove_file(node.directory().join("nodes.conf")).unwrap();
-    node.restart();
+    node.restart_without("nodes.conf");
     id
 }
 

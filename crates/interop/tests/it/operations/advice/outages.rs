@@ -88,9 +88,7 @@ pub(super) fn a_primary_without_its_sync_set_is_replaced() -> Trouble {
     let mut nodes = Hosts::mixed(&[Make::Ours; 3], &shares(1), &options).unwrap();
     await_that("all are members", || nodes.iter().all(is_complete));
     set(&nodes[0], "kept", "1");
-    nodes[0].kill();
-    std::fs::remove_file(nodes[0].directory().join("sync-set.conf")).unwrap();
-    nodes[0].restart();
+    nodes[0].restart_without("sync-set.conf");
     let report = await_status(&nodes, "the sync set is lost", |report| report.out.contains("has lost the sync set"));
     let mut troubles = nodes.iter().map(|node| Trouble::LostSyncSet { replica: address(node) });
     let trouble = troubles.find(|trouble| report.contains(&trouble.to_string())).unwrap();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Make, Server, Talk, await_that};
+use quorate_interop::{Make, Server, Talk, assert_contains, await_that};
 
 use super::{SERVER, hand_over, pair, replica_of, sentinel_of};
 
@@ -19,8 +19,7 @@ fn commands_about_a_server_reach_the_server_of_the_connection() {
     let unknown = "ERR unknown command 'NONSENSE', with args beginning with: ";
     assert_eq!(said, format!("OK; [port {}]; 2; {unknown}; 1; OK; 2", old.port()));
     operator.converse(&[("ROLE", "[slave *"), ("FLUSHALL", "READONLY *")]);
-    let mixed = operator.ask("MULTI; INCR a; CONFIG SET maxmemory-samples 7; EXEC");
-    assert!(mixed.contains("EXECABORT"), "{mixed}");
+    assert_contains(&operator.ask("MULTI; INCR a; CONFIG SET maxmemory-samples 7; EXEC"), &["EXECABORT"]);
     assert_eq!(operator.ask("SHUTDOWN NOSAVE"), "closed");
     old.await_end();
     assert_eq!(new.ask("GET a; CONFIG GET maxmemory-samples"), "2; [maxmemory-samples 5]");

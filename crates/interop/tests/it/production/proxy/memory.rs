@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Hosts, Server, Talk, Wire, await_that, memory_of};
+use quorate_interop::{Hosts, Server, Talk, Wire, assert_contains, await_that, memory_of};
 
 const MAX_MEMORY: u64 = 16 << 20;
 
@@ -29,8 +29,7 @@ fn greedy_clients_are_refused_within_the_limit_and_the_others_get_no_error() {
     let mut reader = proxy.log_in(&shop.password());
     assert_eq!(reader.ask_words(&["SET", "page", &megabyte.repeat(4)]), "OK");
     assert_eq!(reader.ask("GET page").len(), 4 << 20);
-    let refusal = reader.ask(&format!("MGET{}", " page".repeat(12)));
-    assert!(refusal.contains("--max-memory"), "{refusal}");
+    assert_contains(&reader.ask(&format!("MGET{}", " page".repeat(12))), &["--max-memory"]);
     check("a huge reply");
 
     let mut writer = raw_client(&shop, &proxy);
