@@ -1,4 +1,22 @@
-//! Lets the cases of one test wait at the same time: a new cluster alone takes 2 s until it accepts writes.
+//! Declares tests that differ only in their arguments, and lets the cases of one test wait at the same time.
+
+/// Declares a test for each row, which has its name and its one call.
+#[macro_export]
+macro_rules! tests {
+    ($($(#[$note:meta])* $name:ident => $call:expr;)+) => {
+        $($(#[$note])* #[test] fn $name() { $call; })+
+    };
+}
+
+/// Ends a test early unless this machine has what it needs. The check itself reports the skip.
+#[macro_export]
+macro_rules! skip_unless {
+    ($is_there:expr) => {
+        if !$is_there {
+            return;
+        }
+    };
+}
 
 /// Runs each case in its own thread, and returns the results in order. The cases must leave the processors mostly idle.
 ///

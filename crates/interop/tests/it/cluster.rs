@@ -4,7 +4,6 @@ mod balance;
 mod bus;
 mod create;
 mod databases;
-pub(crate) mod faults;
 mod held_writes;
 mod isolation;
 mod join;

@@ -16,7 +16,7 @@ use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::slot;
 use quorate_interop::dashboard::{Dashboard, TOKEN};
 use quorate_interop::sentinels::NAME;
-use quorate_interop::{Hosts, Make, Server, Talk, await_that, fake, free_port, localhost};
+use quorate_interop::{Hosts, Make, Server, Talk, await_that, fake, free_port, localhost, tests};
 use serde_json::{Value, json};
 
 fn remove_dead_node(browser: &Browser, dashboard: &Dashboard, killed: SocketAddr) {
@@ -94,14 +94,9 @@ fn follow_a_cluster(make: Make) {
     assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
-#[test]
-fn a_real_cluster_is_followed_through_a_kill_and_a_rebalance() {
-    follow_a_cluster(Make::Redis);
-}
-
-#[test]
-fn our_cluster_is_followed_through_a_kill_and_a_rebalance() {
-    follow_a_cluster(Make::Ours);
+tests! {
+    a_real_cluster_is_followed_through_a_kill_and_a_rebalance => follow_a_cluster(Make::Redis);
+    our_cluster_is_followed_through_a_kill_and_a_rebalance => follow_a_cluster(Make::Ours);
 }
 
 #[test]

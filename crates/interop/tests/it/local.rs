@@ -16,7 +16,7 @@ use quorate_interop::faults::{Lan, are_possible};
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
     Hosts, Make, Process, Ran, Server, Talk, assert_begins, assert_contains, await_data, await_that, binary, connect,
-    free_port, http, is_redis_installed, localhost, quorate, repository, try_ask,
+    free_port, http, is_redis_installed, localhost, quorate, repository, skip_unless, try_ask,
 };
 use serde_json::Value;
 
@@ -155,9 +155,7 @@ fn cut_around_a_paused_node(local: &Hosts) {
 #[test]
 fn what_is_no_node_or_none_of_ours_is_not_cut_off() {
     Hosts::for_trial().tool("chaos partition server-1").require_refusal("there is no deployment in quorate-local");
-    if !is_redis_installed() {
-        return;
-    }
+    skip_unless!(is_redis_installed());
     let local = Hosts::up("replication --nodes 2 --binary redis-server -- --repl-diskless-sync-delay 0");
     local.tool("chaos partition server-7").require_refusal("there is no server-7, only server-1, server-2");
     local.tool("chaos partition server-1").require_refusal("only nodes of Quorate can");
@@ -257,9 +255,7 @@ fn the_commands_that_it_prints_work_as_they_are() {
 
 #[test]
 fn up_says_that_port_6379_is_taken_and_names_another() {
-    if !are_possible() {
-        return;
-    }
+    skip_unless!(are_possible());
     let in_own_network = || {
         let _other = TcpListener::bind("127.0.0.1:6379").unwrap();
         let local = Hosts::for_trial();

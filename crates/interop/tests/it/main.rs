@@ -8,6 +8,7 @@ mod cluster;
 mod compatibility;
 mod dashboard;
 mod durable;
+mod faults;
 mod journal;
 mod local;
 mod newer;

@@ -11,7 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use quorate_interop::peers::has_program;
-use quorate_interop::{Process, Ran, await_that, build_package, free_port, localhost, peers, repository, try_ask};
+use quorate_interop::{
+    Process, Ran, await_that, build_package, free_port, localhost, peers, repository, skip_unless, try_ask,
+};
 use serde_json::Value;
 
 fn must(command: &mut Command) -> String {
@@ -25,9 +27,7 @@ fn read(path: impl AsRef<Path>) -> String {
 
 #[test]
 fn the_debian_package_has_its_files_and_its_samples_start() {
-    if !has_program("dpkg-deb") {
-        return;
-    }
+    skip_unless!(has_program("dpkg-deb"));
     let place = tempfile::tempdir().unwrap();
     build_package(place.path());
     let packages: Vec<PathBuf> = std::fs::read_dir(place.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -93,9 +93,7 @@ fn try_samples(program: &Path, examples: &Path, place: &Path) {
 }
 
 fn verify_units(root: &Path) {
-    if !has_program("systemd-analyze") {
-        return;
-    }
+    skip_unless!(has_program("systemd-analyze"));
     // The package lacks this file, because operators have to write it.
     std::fs::write(root.join("etc/quorate/dashboard.env"), "WATCH=127.0.0.1:6379\n").unwrap();
     for name in

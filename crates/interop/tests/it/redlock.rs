@@ -10,7 +10,7 @@ mod node;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Make, Process, Server, pause, peers, setting};
+use quorate_interop::{Make, Process, Server, pause, peers, setting, tests};
 use quorate_redlock::{RedLock, Retry, fenced};
 use redis::AsyncCommands;
 
@@ -25,14 +25,9 @@ fn others() -> Vec<(&'static str, Command)> {
     redlock_py.into_iter().chain(redlock_js).collect()
 }
 
-#[test]
-fn nobody_meets_anybody_inside_over_real_servers() {
-    contend(Make::Redis, &[]);
-}
-
-#[test]
-fn nobody_meets_anybody_inside_over_ours() {
-    contend(Make::Ours, &["--io-threads", "1"]);
+tests! {
+    nobody_meets_anybody_inside_over_real_servers => contend(Make::Redis, &[]);
+    nobody_meets_anybody_inside_over_ours => contend(Make::Ours, &["--io-threads", "1"]);
 }
 
 fn contend(make: Make, options: &[&str]) {

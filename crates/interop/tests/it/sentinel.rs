@@ -4,7 +4,6 @@
 //! `QUORATE_RUNS` sets how often the outage of a `kill -9` is measured (default: 3).
 
 mod busy_primary;
-mod faults;
 mod lease;
 mod libraries;
 mod outage;
@@ -19,7 +18,7 @@ use quorate_interop::sentinels::{NAME, QUICK};
 use quorate_interop::writers::{Notice, Plan, Writers};
 use quorate_interop::{
     Hosts, Make, Server, Talk, assert_contains, await_data, await_that, fake, free_port, http, items, median, setting,
-    shown,
+    shown, tests,
 };
 
 const ID: &str = "0123456789012345678901234567890123456789";
@@ -52,24 +51,11 @@ fn fail_over(servers: &[Make], sentinels: &[Make], lines: &str) {
     assert!(deployment.primary() == next || sentinels.contains(&Redis), "a second failover without need");
 }
 
-#[test]
-fn our_sentinels_fail_over_real_servers_without_waiting() {
-    fail_over(&[Redis; 3], &[Ours; 3], "");
-}
-
-#[test]
-fn real_sentinels_fail_over_our_servers() {
-    fail_over(&[Ours; 3], &[Redis; 3], QUICK);
-}
-
-#[test]
-fn two_of_ours_and_a_real_one_fail_over_without_waiting() {
-    fail_over(&[Redis, Ours, Redis], &[Ours, Ours, Redis], "");
-}
-
-#[test]
-fn two_real_ones_and_one_of_ours_fail_over() {
-    fail_over(&[Ours, Redis, Ours], &[Redis, Redis, Ours], QUICK);
+tests! {
+    our_sentinels_fail_over_real_servers_without_waiting => fail_over(&[Redis; 3], &[Ours; 3], "");
+    real_sentinels_fail_over_our_servers => fail_over(&[Ours; 3], &[Redis; 3], QUICK);
+    two_of_ours_and_a_real_one_fail_over_without_waiting => fail_over(&[Redis, Ours, Redis], &[Ours, Ours, Redis], "");
+    two_real_ones_and_one_of_ours_fail_over => fail_over(&[Ours, Redis, Ours], &[Redis, Redis, Ours], QUICK);
 }
 
 #[test]

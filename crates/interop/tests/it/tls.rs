@@ -12,6 +12,7 @@ use quorate_client::Reply;
 use quorate_interop::certificates::Authority;
 use quorate_interop::{
     Make, Ran, Server, Talk, Wire, await_data, fake, free_port, is_redis_installed, localhost, quorate, shown,
+    skip_unless,
 };
 use quorate_stdx::Rng;
 
@@ -30,9 +31,7 @@ fn serves(port: u16, authority: &Authority) -> bool {
 
 #[test]
 fn redis_cli_is_served_with_a_certificate_and_refused_without() {
-    if !is_redis_installed() {
-        return;
-    }
+    skip_unless!(is_redis_installed());
     let stranger = Authority::with_both();
     let (authority, _server, port) = start(&[]);
     let cli = |flags: &str, request: &str| {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use quorate_interop::differential::{Source, compare_replicas, lacking, run};
-use quorate_interop::{Make, setting};
+use quorate_interop::{Make, setting, tests};
 
 fn seed() -> u64 {
     setting("DIFFERENTIAL_SEED", 1)
@@ -20,44 +20,15 @@ fn compare(source: Source, replies: usize) {
     assert!(report.unreached.is_empty(), "no request of {:?} has succeeded", report.unreached);
 }
 
-#[test]
-fn replies_are_those_on_which_valkey_and_redis_agree() {
-    compare(Source::Syntax, 5000);
-}
-
-#[test]
-fn so_are_the_replies_to_the_written_cases() {
-    compare(Source::Cases, 20_000);
-}
-
-#[test]
-fn what_only_redis_has_replies_as_there() {
-    compare(Source::Only(Make::Redis88), 1500);
-}
-
-#[test]
-fn what_only_valkey_has_replies_as_there() {
-    compare(Source::Only(Make::Valkey), 300);
-}
-
-#[test]
-fn drawn_writes_of_redis_7_arrive_equal_at_a_replica() {
-    compare_replicas(Make::Redis, 3000, seed());
-}
-
-#[test]
-fn drawn_writes_of_redis_8_6_arrive_equal_at_a_replica() {
-    compare_replicas(Make::Redis86, 3000, seed());
-}
-
-#[test]
-fn drawn_writes_of_redis_8_8_arrive_equal_at_a_replica() {
-    compare_replicas(Make::Redis88, 3000, seed());
-}
-
-#[test]
-fn drawn_writes_of_valkey_arrive_equal_at_a_replica() {
-    compare_replicas(Make::Valkey, 3000, seed());
+tests! {
+    replies_are_those_on_which_valkey_and_redis_agree => compare(Source::Syntax, 5000);
+    so_are_the_replies_to_the_written_cases => compare(Source::Cases, 20_000);
+    what_only_redis_has_replies_as_there => compare(Source::Only(Make::Redis88), 1500);
+    what_only_valkey_has_replies_as_there => compare(Source::Only(Make::Valkey), 300);
+    drawn_writes_of_redis_7_arrive_equal_at_a_replica => compare_replicas(Make::Redis, 3000, seed());
+    drawn_writes_of_redis_8_6_arrive_equal_at_a_replica => compare_replicas(Make::Redis86, 3000, seed());
+    drawn_writes_of_redis_8_8_arrive_equal_at_a_replica => compare_replicas(Make::Redis88, 3000, seed());
+    drawn_writes_of_valkey_arrive_equal_at_a_replica => compare_replicas(Make::Valkey, 3000, seed());
 }
 
 /// With a newer reference, this test fails and shows what there is to do.

@@ -6,7 +6,7 @@
 
 use std::process::Command;
 
-use quorate_interop::{Ran, Server, TIMEOUT, await_that, peers};
+use quorate_interop::{Ran, Server, TIMEOUT, await_that, peers, tests};
 use redis::{Commands, Connection, RedisResult, Script};
 
 /// The script must end well against a new server.
@@ -17,29 +17,12 @@ fn run(program: Option<Command>) {
     assert!(out.ends_with("all is well\n"), "the script ended too early: {out}");
 }
 
-#[test]
-fn redis_py_gets_on_with_the_server() {
-    run(peers::python("redis", "redis_py.py"));
-}
-
-#[test]
-fn the_cache_of_redis_py_is_never_stale() {
-    run(peers::python("redis", "redis_py_cache.py"));
-}
-
-#[test]
-fn ioredis_gets_on_with_the_server() {
-    run(peers::node("ioredis", "ioredis.js"));
-}
-
-#[test]
-fn node_redis_4_gets_on_with_the_server() {
-    run(peers::node_in("node-old", "redis", "node_redis_4.js"));
-}
-
-#[test]
-fn redis_py_4_gets_on_with_the_server() {
-    run(peers::python_in("py-old", "redis", "redis_py_4.py"));
+tests! {
+    redis_py_gets_on_with_the_server => run(peers::python("redis", "redis_py.py"));
+    the_cache_of_redis_py_is_never_stale => run(peers::python("redis", "redis_py_cache.py"));
+    ioredis_gets_on_with_the_server => run(peers::node("ioredis", "ioredis.js"));
+    node_redis_4_gets_on_with_the_server => run(peers::node_in("node-old", "redis", "node_redis_4.js"));
+    redis_py_4_gets_on_with_the_server => run(peers::python_in("py-old", "redis", "redis_py_4.py"));
 }
 
 fn connect(server: &Server, parameters: &str) -> Connection {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::Dashboard;
-use quorate_interop::{Hosts, await_that, fake, free_port, is_measurement, localhost};
+use quorate_interop::{Hosts, await_that, fake, free_port, is_measurement, localhost, skip_unless};
 
 const ZONES: [&str; 3] = ["eu-a", "eu-b", "eu-c"];
 const SURVIVES: &str = "#survival .word";
@@ -169,9 +169,7 @@ fn six_shards_are_shown_by_zone_healthy_degraded_and_down() {
 /// Eighteen servers need the machine for themselves.
 #[test]
 fn six_real_shards_are_shown_in_the_same_way() {
-    if !is_measurement() {
-        return;
-    }
+    skip_unless!(is_measurement());
     let Some(browser) = Browser::start(1440, 1300) else { return };
     let mut store = Hosts::with_seeds(3, "--profile store --cluster-shards 6 --metrics-port 0 --maxmemory 64mb");
     for (host, zone) in ZONES.iter().cycle().take(18).enumerate() {

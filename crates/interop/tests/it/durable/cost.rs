@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::delay::{distant, distant_server};
-use quorate_interop::{Make, Ran, Server, TIMEOUT, Talk, is_measurement, is_redis_installed, size};
+use quorate_interop::{Make, Ran, Server, TIMEOUT, Talk, is_measurement, is_redis_installed, size, skip_unless};
 
 /// A primary and its replicas. The durable one never goes on without them.
 fn shard(is_durable: bool, delay: Duration) -> [Server; 3] {
@@ -65,9 +65,7 @@ fn throughput(primary: &Server, requests: u32) -> f64 {
 
 #[test]
 fn pipelines_hide_most_of_the_wait() {
-    if !is_redis_installed() {
-        return;
-    }
+    skip_unless!(is_redis_installed());
     let (rounds, requests, least) = size((3, 20_000, 0.2), (9, 500_000, 0.8));
     let shards = [false, true].map(|is_durable| shard(is_durable, Duration::ZERO));
     let mut rates: Vec<[f64; 2]> =

@@ -9,7 +9,7 @@ use quorate_interop::faults::SlowDisk;
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
     Hosts, Make, Server, Talk, await_data, await_that, cluster, connect, fields, free_port, is_redis_installed,
-    side_by_side, tool,
+    side_by_side, skip_unless, tool,
 };
 
 use super::{ALWAYS, set};
@@ -77,9 +77,8 @@ fn our_sentinels_replace_a_plain_or_durable_primary_whose_disk_hangs() {
 
 #[test]
 fn redis_sentinels_replace_a_primary_whose_disk_hangs() {
-    if is_redis_installed() {
-        sentinels_replace_a_primary_whose_disk_hangs(Redis, "");
-    }
+    skip_unless!(is_redis_installed());
+    sentinels_replace_a_primary_whose_disk_hangs(Redis, "");
 }
 
 #[test]

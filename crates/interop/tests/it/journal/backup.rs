@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_interop::delay::distant;
 use quorate_interop::s3::{S3, SECRET_KEY};
-use quorate_interop::{Server, Talk as _, assert_contains, await_that, side_by_side};
+use quorate_interop::{Server, Talk as _, assert_contains, await_that, side_by_side, tests};
 
 use super::bank::Layout::Spread;
 use super::bank::{Bank, audit, require};
@@ -142,14 +142,9 @@ fn keep_recent(tools: &Tools) {
     require(&audit(&site::directory(&target), Spread), &transfers, "the last instant");
 }
 
-#[test]
-fn a_killed_restore_resumes() {
-    resume_restore(&Tools::new());
-}
-
-#[test]
-fn retention_keeps_the_oldest_promised_instant() {
-    keep_recent(&Tools::new());
+tests! {
+    a_killed_restore_resumes => resume_restore(&Tools::new());
+    retention_keeps_the_oldest_promised_instant => keep_recent(&Tools::new());
 }
 
 /// One test, because the server is slow to start.

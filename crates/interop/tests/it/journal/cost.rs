@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_interop::idle::cpu;
-use quorate_interop::{Make, Ran, Server, await_that, is_measurement, median, memory_of, peers};
+use quorate_interop::{Make, Ran, Server, await_that, is_measurement, median, memory_of, peers, skip_unless};
 
 use super::bank::Layout::Spread;
 use super::bank::{Bank, audit};
@@ -47,9 +47,7 @@ fn write(server: &Server, count: u64) -> Duration {
 
 #[test]
 fn a_recorder_keeps_up_in_bounded_memory_and_costs_its_source_what_a_replica_does() {
-    if !peers::has_program("redis-benchmark") {
-        return;
-    }
+    skip_unless!(peers::has_program("redis-benchmark"));
     let lines = "enable-debug-command yes\nnetwork-threads 1";
     let tools = Tools::new();
     let recorded = Server::configured(Make::Ours, lines);

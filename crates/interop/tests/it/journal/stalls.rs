@@ -2,7 +2,7 @@
 
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::Dashboard;
-use quorate_interop::{Hosts, Ran, Talk, alerts, connect, metrics, peers, tool};
+use quorate_interop::{Hosts, Ran, Talk, alerts, connect, metrics, peers, skip_unless, tool};
 
 #[test]
 fn each_view_shows_the_age_and_its_reason_as_text() {
@@ -36,9 +36,7 @@ fn each_view_shows_the_age_and_its_reason_as_text() {
 
 #[test]
 fn alerts_judge_each_deployment_by_its_newest_report() {
-    if !peers::has_program("promtool") {
-        return;
-    }
+    skip_unless!(peers::has_program("promtool"));
     let server = |labels: &str, is_stalled: u8| {
         let ages = ["backup_age", "link_lag", "journal_silent"];
         let ages = ages.map(|name| format!("quorate_{name}_seconds{{{labels},name='n'}} 99"));

@@ -7,6 +7,7 @@ use quorate_interop::Make::Ours;
 use quorate_interop::cluster::EVEN;
 use quorate_interop::{
     Hosts, Make, Server, Talk, assert_contains, await_data, await_that, cluster, is_redis_installed, side_by_side,
+    skip_unless,
 };
 
 /// Forms a cluster in which the first three nodes have a third of the slots each. A further node follows the one three places before
@@ -52,9 +53,7 @@ fn replicas_of_each_make_take_over_from_primaries_of_the_other() {
 
 #[test]
 fn redis_7_0_reads_our_nodes_conf() {
-    if !is_redis_installed() {
-        return;
-    }
+    skip_unless!(is_redis_installed());
     let named = "--cluster-announce-hostname b.example --cluster-announce-human-nodename b";
     let mut nodes = form(&[Ours; 3], &["--cluster-announce-hostname a.example", named]).unwrap();
     let places = |node: &Server| -> BTreeMap<String, String> {

@@ -6,7 +6,7 @@ use std::process::Command;
 use clap::ValueEnum as _;
 use quorate_interop::days::{Action, Builds, Oracle, Outcome, Restrictions, Setting, draw, play, seed_of_commit};
 use quorate_interop::harness::{Topology, are_possible};
-use quorate_interop::{Ran, binary};
+use quorate_interop::{Ran, binary, skip_unless, tests};
 
 fn outcome(day: &str, server: &Path, logs: &Path) -> Outcome {
     let builds = Builds { server: server.to_owned(), release: None, redis: None, valkey: None };
@@ -14,9 +14,7 @@ fn outcome(day: &str, server: &Path, logs: &Path) -> Outcome {
 }
 
 fn ends_well(day: &str) {
-    if !are_possible() {
-        return;
-    }
+    skip_unless!(are_possible());
     let logs = tempfile::tempdir().unwrap();
     let outcome = outcome(day, Path::new(&binary()), logs.path());
     if !outcome.findings.is_empty() {
@@ -31,14 +29,11 @@ fn ends_well(day: &str) {
     assert!(outcome.writes > 0, "{outcome:?}");
 }
 
-#[test]
-fn a_durable_shard_under_sentinels_survives_a_kill_and_a_lost_directory() {
-    ends_well("sentinel durable,password,types,expiries,readers,transactions kill:0,lose-directory:2");
-}
-
-#[test]
-fn replicas_with_names_and_tls_get_a_new_certificate_and_a_new_primary() {
-    ends_well("replication everysec,tls,names,ipv6,functions,scripts change-certificate:0,kill:0");
+tests! {
+    a_durable_shard_under_sentinels_survives_a_kill_and_a_lost_directory =>
+        ends_well("sentinel durable,password,types,expiries,readers,transactions kill:0,lose-directory:2");
+    replicas_with_names_and_tls_get_a_new_certificate_and_a_new_primary =>
+        ends_well("replication everysec,tls,names,ipv6,functions,scripts change-certificate:0,kill:0");
 }
 
 #[test]
@@ -48,49 +43,28 @@ fn durable_writes_are_switched_on_in_each_running_deployment() {
     }
 }
 
-#[test]
-fn a_cluster_gets_a_replica_and_loses_a_primary() {
-    ends_well("cluster rdb,types,blocking-pops,subscribers add-node:0,kill:8");
-}
-
-#[test]
-fn a_store_gets_a_new_password_and_survives_a_host_whenever_status_says_so() {
-    ends_well("store durable,always,password,voting-replicas,plain-client change-password:0,kill:0");
-}
-
-#[test]
-fn a_store_replaces_a_primary_behind_a_blocked_port() {
-    ends_well("store durable,always,voting-replicas,plain-client blocked-port:0");
-}
-
-/// The standby and the restore have two shards, and the day ends with a switch.
-#[test]
-fn a_backup_and_a_standby_with_the_least_rights_follow_a_handover() {
-    ends_well("replication users,tls,types,expiries,functions,databases,backup,standby handover:1");
-}
-
-/// A primary returns with old data and without its sync set.
-#[test]
-fn status_names_the_way_out_of_an_outage_of_a_durable_cluster() {
-    ends_well("joined-cluster durable,everysec outage:1");
-}
-
-/// Each new primary still holds replies that it has relayed as a replica.
-#[test]
-fn clients_notice_no_durable_handovers_back_and_forth() {
-    ends_well(&format!("witness durable,always,readers {}", ["handover:0"; 8].join(",")));
-}
-
-#[test]
-fn clients_that_are_not_relayed_get_no_unknown_outcome_in_a_durable_handover() {
-    ends_well("witness durable,users,busy-list,scripts,scans,subscribers handover:0,handover:0");
+tests! {
+    a_cluster_gets_a_replica_and_loses_a_primary =>
+        ends_well("cluster rdb,types,blocking-pops,subscribers add-node:0,kill:8");
+    a_store_gets_a_new_password_and_survives_a_host_whenever_status_says_so =>
+        ends_well("store durable,always,password,voting-replicas,plain-client change-password:0,kill:0");
+    a_store_replaces_a_primary_behind_a_blocked_port =>
+        ends_well("store durable,always,voting-replicas,plain-client blocked-port:0");
+    /// The standby and the restore have two shards, and the day ends with a switch.
+    a_backup_and_a_standby_with_the_least_rights_follow_a_handover =>
+        ends_well("replication users,tls,types,expiries,functions,databases,backup,standby handover:1");
+    /// A primary returns with old data and without its sync set.
+    status_names_the_way_out_of_an_outage_of_a_durable_cluster => ends_well("joined-cluster durable,everysec outage:1");
+    /// Each new primary still holds replies that it has relayed as a replica.
+    clients_notice_no_durable_handovers_back_and_forth =>
+        ends_well(&format!("witness durable,always,readers {}", ["handover:0"; 8].join(",")));
+    clients_that_are_not_relayed_get_no_unknown_outcome_in_a_durable_handover =>
+        ends_well("witness durable,users,busy-list,scripts,scans,subscribers handover:0,handover:0");
 }
 
 #[test]
 fn a_server_that_forgets_its_data_is_caught_and_leaves_a_script() {
-    if !are_possible() {
-        return;
-    }
+    skip_unless!(are_possible());
     let place = tempfile::tempdir().unwrap();
     let server = place.path().join("forgetful");
     let logs = place.path().join("logs");

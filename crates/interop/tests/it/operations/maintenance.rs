@@ -27,7 +27,9 @@ use quorate_interop::cluster::keys_in;
 use quorate_interop::peers::{self, BackgroundWriter};
 use quorate_interop::sentinels::NAME;
 use quorate_interop::writers::{Plan, Writers};
-use quorate_interop::{Hosts, Make, Ran, Server, TIMEOUT, Wire, await_that, cluster, free_port, is_measurement, size};
+use quorate_interop::{
+    Hosts, Make, Ran, Server, TIMEOUT, Wire, await_that, cluster, free_port, is_measurement, size, tests,
+};
 use tempfile::NamedTempFile;
 
 const SERVER: &str = "repl-diskless-sync-delay 0\nenable-debug-command yes";
@@ -139,14 +141,9 @@ fn hand_over(from: &Server, to: &Server) {
     from.await_link();
 }
 
-#[test]
-fn clients_of_one_primary_notice_no_failover_and_no_restart() {
-    maintain_with_libraries(maintain_pair);
-}
-
-#[test]
-fn resp2_clients_of_one_primary_notice_no_failover() {
-    maintain_pair(Kind::Resp2);
+tests! {
+    clients_of_one_primary_notice_no_failover_and_no_restart => maintain_with_libraries(maintain_pair);
+    resp2_clients_of_one_primary_notice_no_failover => maintain_pair(Kind::Resp2);
 }
 
 fn maintain_pair(kind: Kind) {
@@ -168,14 +165,9 @@ fn maintain_pair(kind: Kind) {
     clients.end(&first);
 }
 
-#[test]
-fn clients_of_sentinels_notice_no_failover_and_no_restart() {
-    maintain_with_libraries(maintain_sentinels);
-}
-
-#[test]
-fn resp2_clients_of_sentinels_notice_no_failover_and_no_restart() {
-    maintain_sentinels(Kind::Resp2);
+tests! {
+    clients_of_sentinels_notice_no_failover_and_no_restart => maintain_with_libraries(maintain_sentinels);
+    resp2_clients_of_sentinels_notice_no_failover_and_no_restart => maintain_sentinels(Kind::Resp2);
 }
 
 fn maintain_sentinels(kind: Kind) {
@@ -230,14 +222,10 @@ fn move_slots(source: &Server, target: &Server, (first, last): (u16, u16)) {
     await_that("the slots have moved", || target.try_ask(&exists).parse::<u8>().is_ok());
 }
 
-#[test]
-fn clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart() {
-    maintain_with_libraries(maintain_cluster);
-}
-
-#[test]
-fn resp2_clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart() {
-    maintain_cluster(Kind::Resp2);
+tests! {
+    clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart =>
+        maintain_with_libraries(maintain_cluster);
+    resp2_clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart => maintain_cluster(Kind::Resp2);
 }
 
 fn maintain_cluster(kind: Kind) {

@@ -8,7 +8,7 @@ mod site;
 
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Make, assert_in_time, await_that, setting};
+use quorate_interop::{Make, assert_in_time, await_that, setting, skip_unless};
 use script::Step::*;
 use script::Strategy::{self, Cluster, Replicas, Sentinels};
 use script::{FAILURE_TIMEOUT, LOG, NO_FILES, Runbook, SNAPSHOTS, Step, TOLERANCE};
@@ -171,9 +171,7 @@ fn play_beside_redis(runbook: &Runbook) -> (Outcome, Outcome, Site) {
 
 #[test]
 fn a_primary_that_crashes_and_returns_empty_or_with_an_old_snapshot_ends_better_than_with_redis() {
-    if Make::Redis88.program().is_none() {
-        return;
-    }
+    skip_unless!(Make::Redis88.program().is_some());
     let steps = vec![Write, Save, Write, pause(1000), Kill(0), Start(0)];
     let without_save = Vec::from_iter(steps.iter().copied().filter(|step| *step != Save));
     for (strategy, steps) in [(Sentinels, steps), (Cluster, without_save)] {
@@ -184,9 +182,7 @@ fn a_primary_that_crashes_and_returns_empty_or_with_an_old_snapshot_ends_better_
 
 #[test]
 fn no_runbook_ends_worse_than_with_redis() {
-    if Make::Redis88.program().is_none() {
-        return;
-    }
+    skip_unless!(Make::Redis88.program().is_some());
     // In the two runbooks from here on, Redis waits for no timeout.
     let first: u64 = setting("QUORATE_SEED", 7);
     for seed in first..first + setting("QUORATE_RUNBOOKS", 2) {

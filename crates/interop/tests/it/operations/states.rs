@@ -8,7 +8,9 @@ use quorate_interop::dashboard::Dashboard;
 use quorate_interop::harness::runs::in_parallel;
 use quorate_interop::metrics::{self, server};
 use quorate_interop::sentinels::NAME;
-use quorate_interop::{Hosts, Ran, Server, TIMEOUT, Talk, alerts, await_data, free_port, http, peers, quorate};
+use quorate_interop::{
+    Hosts, Ran, Server, TIMEOUT, Talk, alerts, await_data, free_port, http, peers, quorate, skip_unless,
+};
 
 /// A state, and what everything must say about it.
 struct State {
@@ -309,9 +311,7 @@ fn disagreement(state: &State) -> Option<String> {
 
 #[test]
 fn status_dashboard_probes_and_alerts_agree_in_each_state() {
-    if !peers::has_program("promtool") {
-        return;
-    }
+    skip_unless!(peers::has_program("promtool"));
     for state in &STATES {
         let is_healthy = state.verdict == "healthy";
         assert_eq!(is_healthy, state.alerts.is_empty(), "{}: an alert fires unless all is well", state.name);
@@ -334,9 +334,7 @@ fn series_of(kind: &str, verdict: &str) -> String {
 
 #[test]
 fn each_kind_of_problem_pages_if_it_stops_writes() {
-    if !peers::has_program("promtool") {
-        return;
-    }
+    skip_unless!(peers::has_program("promtool"));
     for kind in quorate_topology::ProblemKind::ALL.iter().map(|kind| kind.word()) {
         let scrape = ("a".to_owned(), Some(series_of(kind, "down")));
         alerts::check_page(&[scrape]).unwrap_or_else(|report| panic!("{kind}: {report}"));
@@ -345,9 +343,7 @@ fn each_kind_of_problem_pages_if_it_stops_writes() {
 
 #[test]
 fn redis_behind_its_exporter_raises_alerts_without_a_verdict() {
-    if !peers::has_program("promtool") {
-        return;
-    }
+    skip_unless!(peers::has_program("promtool"));
     let page = "redis_instance_info{role=\"master\",redis_mode=\"cluster\",maxmemory_policy=\"noeviction\"} 1\n\
         redis_connected_slaves 0\nredis_memory_used_bytes 95\nredis_memory_max_bytes 100\nredis_cluster_state 0\n\
         redis_cluster_slots_fail 1\nredis_rdb_last_bgsave_status 0\nredis_aof_last_write_status 0\n";

@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 
 use quorate_interop::sentinels::NAME;
-use quorate_interop::{Hosts, Make, Ran, Server, await_that, cluster, fake, free_port, localhost, quorate, tool};
+use quorate_interop::{
+    Hosts, Make, Ran, Server, await_that, cluster, fake, free_port, localhost, quorate, tests, tool,
+};
 use serde_json::Value;
 
 fn status(addresses: &[SocketAddr], options: &[&str]) -> (i32, String) {
@@ -64,14 +66,9 @@ fn tell_the_truth_about_sentinels(make: Make) {
     await_that("all nodes work again", || status(&[all.sentinels[2].address()], &["--quiet"]) == (0, String::new()));
 }
 
-#[test]
-fn real_sentinels_and_servers_are_told_as_they_are() {
-    tell_the_truth_about_sentinels(Make::Redis);
-}
-
-#[test]
-fn our_sentinels_and_servers_are_told_as_they_are() {
-    tell_the_truth_about_sentinels(Make::Ours);
+tests! {
+    real_sentinels_and_servers_are_told_as_they_are => tell_the_truth_about_sentinels(Make::Redis);
+    our_sentinels_and_servers_are_told_as_they_are => tell_the_truth_about_sentinels(Make::Ours);
 }
 
 fn tell_the_truth_about_a_cluster(make: Make) {
@@ -107,14 +104,9 @@ fn tell_the_truth_about_a_cluster(make: Make) {
     });
 }
 
-#[test]
-fn a_real_cluster_is_told_as_it_is() {
-    tell_the_truth_about_a_cluster(Make::Redis);
-}
-
-#[test]
-fn our_cluster_is_told_as_it_is() {
-    tell_the_truth_about_a_cluster(Make::Ours);
+tests! {
+    a_real_cluster_is_told_as_it_is => tell_the_truth_about_a_cluster(Make::Redis);
+    our_cluster_is_told_as_it_is => tell_the_truth_about_a_cluster(Make::Ours);
 }
 
 #[test]

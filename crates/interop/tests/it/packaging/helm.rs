@@ -6,7 +6,7 @@ use quorate_interop::certificates::Authority;
 use quorate_interop::chart::{self, render};
 use quorate_interop::s3::S3;
 use quorate_interop::{
-    Process, Ran, Server, Talk as _, alerts, await_data, await_that, binary, free_port, peers, quorate,
+    Process, Ran, Server, Talk as _, alerts, await_data, await_that, binary, free_port, peers, quorate, skip_unless,
 };
 use serde_json::{Value, json};
 
@@ -299,9 +299,7 @@ fn target_labels(documents: &[Value], service: &str, namespace: &str, instance: 
 #[test]
 fn alerts_find_a_dead_pod_of_any_release_and_keep_releases_apart() {
     let Some(documents) = manifests("cache", &["--set", "mode=sentinel,serviceMonitor.enabled=true"]) else { return };
-    if !peers::has_program("promtool") {
-        return;
-    }
+    skip_unless!(peers::has_program("promtool"));
     let sentinel = |namespace: &str, instance: u32, primary: &str| {
         let labels = target_labels(&documents, "cache-sentinel", namespace, instance);
         format!("redis_sentinel_master_slaves{{{labels},master_name=\"mymaster\",master_address={primary:?}}} 2")

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::net::{Ipv6Addr, TcpStream};
 
 use quorate_interop::faults::{Lan, are_possible};
-use quorate_interop::{Make, Server, TIMEOUT, Wire, await_that, http, localhost, metrics};
+use quorate_interop::{Make, Server, TIMEOUT, Wire, await_that, http, localhost, metrics, skip_unless};
 
 fn is_live(port: u16) -> bool {
     http::get_within(TIMEOUT, port, "/live").is_some_and(|(status, _)| status == 200)
@@ -26,9 +26,7 @@ fn idle_connections_delay_no_probe() {
 
 #[test]
 fn the_address_for_all_includes_both_families() {
-    if !are_possible() {
-        return;
-    }
+    skip_unless!(are_possible());
     let check = || {
         // With this setting, a plain socket for IPv6 would not accept IPv4.
         std::fs::write("/proc/sys/net/ipv6/bindv6only", "1").unwrap();

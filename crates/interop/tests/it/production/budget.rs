@@ -11,7 +11,7 @@ mod loads;
 mod site;
 mod story;
 
-use quorate_interop::{assert_contains, assert_in_time, await_that, setting};
+use quorate_interop::{assert_contains, assert_in_time, await_that, setting, tests};
 
 use self::site::Site;
 use self::story::{Entry, Form, Incident, Load, Pace, Scene, Story, Work};
@@ -37,14 +37,9 @@ fn play_drawn(shard_count: u8) {
     }
 }
 
-#[test]
-fn drawn_stories_hold_on_one_shard() {
-    play_drawn(1);
-}
-
-#[test]
-fn drawn_stories_hold_on_two_shards() {
-    play_drawn(2);
+tests! {
+    drawn_stories_hold_on_one_shard => play_drawn(1);
+    drawn_stories_hold_on_two_shards => play_drawn(2);
 }
 
 /// `QUORATE_WRITERS=200` is the full size.

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use quorate_interop::harness::fault::Fault;
-use quorate_interop::{Hosts, Talk as _, await_that, is_measurement};
+use quorate_interop::{Hosts, Talk as _, await_that, is_measurement, skip_unless};
 
 use super::operator::{await_said, parts_of, written_for_cli};
 
@@ -120,9 +120,7 @@ fn a_host_in_a_third_zone_takes_the_place_of_one_in_the_crowded_zone() {
 /// Twelve servers need the machine for themselves.
 #[test]
 fn four_shards_survive_the_crash_and_the_silence_of_each_zone_twice() {
-    if !is_measurement() {
-        return;
-    }
+    skip_unless!(is_measurement());
     let mut shop = Hosts::empty();
     let hosts = Vec::from_iter((1..=12).map(|host| format!("#.{host}=zone{}", host % 3)));
     shop.init(&format!("--no-tls --hosts {}", hosts.join(" ")));

@@ -18,7 +18,7 @@ use std::process::{ChildStdout, Command, Stdio};
 
 use quorate_interop::harness::are_possible;
 use quorate_interop::peers::{node, node_in, python, python_in};
-use quorate_interop::{Hosts, Process, Server, Talk, is_redis_installed, setting};
+use quorate_interop::{Hosts, Process, Server, Talk, is_redis_installed, setting, skip_unless, tests};
 use quorate_stdx::Rng;
 use serde_json::{Value, json};
 
@@ -156,9 +156,7 @@ fn programs(way: Way) -> Option<Vec<(&'static str, Command)>> {
 
 fn play(hosts: usize, way: Way, keys: Keys, default_faults: u64) {
     let Some(programs) = programs(way) else { return };
-    if !is_redis_installed() || !are_possible() {
-        return;
-    }
+    skip_unless!(is_redis_installed() && are_possible());
     let all_kinds = if way == Way::Proxy { "clients,freeze,peers,kill,cut,restart" } else { "kill,freeze,cut,restart" };
     let kinds = std::env::var("QUORATE_FAULT_KINDS").unwrap_or_else(|_| all_kinds.to_owned());
     let rng = &mut Rng::new(setting("QUORATE_SEED", 1));
@@ -200,27 +198,10 @@ fn play(hosts: usize, way: Way, keys: Keys, default_faults: u64) {
     assert!(tallies.values().all(|tally| tally.findings.is_empty()), "clients have noticed a fault");
 }
 
-#[test]
-fn libraries_notice_no_fault_on_one_shard() {
-    play(3, Way::Hosts, Keys::Together, 4);
-}
-
-#[test]
-fn libraries_notice_no_fault_on_three_shards() {
-    play(9, Way::Hosts, Keys::Together, 1);
-}
-
-#[test]
-fn libraries_notice_no_fault_with_requests_that_span_shards() {
-    play(9, Way::Hosts, Keys::Apart, 1);
-}
-
-#[test]
-fn libraries_behind_a_proxy_notice_no_fault_on_one_shard() {
-    play(3, Way::Proxy, Keys::Together, 3);
-}
-
-#[test]
-fn libraries_behind_a_proxy_notice_no_fault_on_three_shards() {
-    play(9, Way::Proxy, Keys::Apart, 1);
+tests! {
+    libraries_notice_no_fault_on_one_shard => play(3, Way::Hosts, Keys::Together, 4);
+    libraries_notice_no_fault_on_three_shards => play(9, Way::Hosts, Keys::Together, 1);
+    libraries_notice_no_fault_with_requests_that_span_shards => play(9, Way::Hosts, Keys::Apart, 1);
+    libraries_behind_a_proxy_notice_no_fault_on_one_shard => play(3, Way::Proxy, Keys::Together, 3);
+    libraries_behind_a_proxy_notice_no_fault_on_three_shards => play(9, Way::Proxy, Keys::Apart, 1);
 }

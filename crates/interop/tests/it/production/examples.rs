@@ -14,7 +14,8 @@ use quorate_interop::examples::{ALL, Example, await_steps, build, take_findings}
 use quorate_interop::harness::are_possible;
 use quorate_interop::harness::fault::{Fault, between};
 use quorate_interop::{
-    Hosts, Talk, assert_in_time, connect, is_redis_installed, items, localhost, setting, shown, try_ask,
+    Hosts, Talk, assert_in_time, connect, is_redis_installed, items, localhost, setting, shown, skip_unless, tests,
+    try_ask,
 };
 use quorate_stdx::Rng;
 
@@ -68,9 +69,7 @@ fn require_steps(examples: &mut [Example]) {
 }
 
 fn play_behind_a_proxy(hosts: usize, names: Vec<String>) {
-    if !is_redis_installed() || !are_possible() {
-        return;
-    }
+    skip_unless!(is_redis_installed() && are_possible());
     let Some(mut programs) = Programs::build(names) else { return };
     let kinds = std::env::var("QUORATE_FAULT_KINDS").unwrap_or_else(|_| "kill,freeze,cut,handover,blip".to_owned());
     let rng = &mut Rng::new(setting("QUORATE_SEED", 1));
@@ -145,14 +144,9 @@ fn outlast_at_a_store(client: &str, port: u16) {
     require_exclusion(&outlast(examples, || shop.kill(primary)));
 }
 
-#[test]
-fn as_sentinel_clients_the_examples_outlast_a_failover_of_a_store() {
-    outlast_at_a_store("sentinel", 26379);
-}
-
-#[test]
-fn as_cluster_clients_the_examples_outlast_a_failover_of_a_store() {
-    outlast_at_a_store("cluster", 6380);
+tests! {
+    as_sentinel_clients_the_examples_outlast_a_failover_of_a_store => outlast_at_a_store("sentinel", 26379);
+    as_cluster_clients_the_examples_outlast_a_failover_of_a_store => outlast_at_a_store("cluster", 6380);
 }
 
 fn up(strategy: &str, directives: &str) -> Hosts {

@@ -1,7 +1,7 @@
 //! Runs the commands of the guide's pages on operation in a shell, without any variable. The names of hosts, the bucket and the time
 //! are replaced. `page.rs` runs those that need systemd or further hosts, and those of passwords.md.
 
-use quorate_interop::{Hosts, Make, Process, Server, await_that, is_redis_installed, quorate};
+use quorate_interop::{Hosts, Make, Process, Server, await_that, is_redis_installed, quorate, skip_unless};
 
 use super::operator::{await_output, await_said, commands, run, shell, written_for_cli};
 
@@ -36,9 +36,7 @@ fn each_command_for_maintenance_works() {
 
 #[test]
 fn roles_are_stored_after_a_handover_without_a_cluster() {
-    if !is_redis_installed() {
-        return;
-    }
+    skip_unless!(is_redis_installed());
     let shop = Hosts::empty();
     let primary = Server::configured(Make::Ours, "");
     let replica = primary.replica("");

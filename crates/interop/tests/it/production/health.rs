@@ -10,7 +10,7 @@ use quorate_interop::prometheus::{POLL, Prometheus};
 use quorate_interop::pseudo_terminal::PseudoTerminal;
 use quorate_interop::{
     Hosts, Process, Server, Talk, alerts, assert_in_time, await_that, binary, free_port, http, peers, quorate,
-    repository,
+    repository, skip_unless,
 };
 
 use super::operator::{await_output, run, shell, written, written_for_cli};
@@ -70,9 +70,7 @@ fn await_report(shop: &Hosts, code: i32, text: &str, firing: &[&str]) {
 
 #[test]
 fn a_missing_successor_and_a_gateway_that_is_cut_off_are_reported() {
-    if !peers::has_program("promtool") {
-        return;
-    }
+    skip_unless!(peers::has_program("promtool"));
     let Some(mut shop) = written_for_cli("--profile cache") else { return };
     for systemd in HOSTS.map(|host| Systemd::start(&mut shop, host)) {
         systemd.await_ready();
@@ -274,9 +272,7 @@ fn hosts(shop: &Hosts) -> Vec<String> {
 
 #[test]
 fn prometheus_pages_within_a_minute_for_each_outage_and_for_no_healthy_store() {
-    if !peers::has_program("prometheus") {
-        return;
-    }
+    skip_unless!(peers::has_program("prometheus"));
     let healthy = Hosts::unencrypted();
     let mut shops: [Hosts; 4] = std::array::from_fn(|_| Hosts::unencrypted());
     let [served, cut_off] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));

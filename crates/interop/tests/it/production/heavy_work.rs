@@ -4,7 +4,9 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Hosts, Make, Ran, Server, Talk, assert_in_time, await_data, await_that, side_by_side, tool};
+use quorate_interop::{
+    Hosts, Make, Ran, Server, Talk, assert_in_time, await_data, await_that, side_by_side, skip_unless, tool,
+};
 use quorate_stdx::info::field;
 
 #[test]
@@ -235,9 +237,7 @@ fn lock(server: &Server, command: &str) -> Ran {
 #[test]
 fn no_policy_evicts_a_held_lock_or_its_counter_also_after_a_restart() {
     let mut server = Server::start(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
-    if !quorate_interop::is_redis_installed() {
-        return;
-    }
+    skip_unless!(quorate_interop::is_redis_installed());
     let holder = lock(&server, &format!("redis-cli -p {} save", server.port()));
     assert_eq!(holder.said().trim(), "OK");
     server.restart();

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use quorate_interop::faults::are_possible;
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{Hosts, Ran, TIMEOUT, Talk as _, await_that, fields, is_redis_installed, items};
+use quorate_interop::{Hosts, Ran, TIMEOUT, Talk as _, await_that, fields, is_redis_installed, items, skip_unless};
 use redis::cluster::ClusterClient;
 use redis::sentinel::{SentinelClient, SentinelClientBuilder, SentinelServerType};
 use redis::{Client, Commands as _, ConnectionAddr, TlsCertificates, TlsMode};
@@ -95,9 +95,7 @@ fn await_writes(shop: &Hosts, host: usize) {
 
 #[test]
 fn sentinel_clients_and_cluster_clients_outlast_a_failover() {
-    if !are_possible() || !is_redis_installed() {
-        return;
-    }
+    skip_unless!(are_possible() && is_redis_installed());
     let Some(python) = peers::python("redis", "other_clients.py") else { return };
     let Some(node) = peers::node("ioredis", "other_clients.js") else { return };
     let Some(hosts_file) = std::env::var_os(HOSTS_FILE) else { return repeat_with_own_names() };

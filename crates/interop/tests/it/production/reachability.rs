@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use quorate_interop::faults::are_possible;
-use quorate_interop::{Hosts, Process, Talk, await_that, binary, is_redis_installed, peers};
+use quorate_interop::{Hosts, Process, Talk, await_that, binary, is_redis_installed, peers, skip_unless};
 
 use super::operator::{await_said, shell};
 
@@ -79,9 +79,7 @@ fn a_primary_that_is_cut_off_closes_a_writer_instead_of_answering_uncommitted() 
 
 #[test]
 fn the_load_balancer_takes_its_clients_from_a_frozen_host() {
-    if !peers::has_program("haproxy") {
-        return;
-    }
+    skip_unless!(peers::has_program("haproxy"));
     let Some(shop) = Hosts::store("") else { return };
     let [_, frozen, _] = shop.roles();
     let path = shop.path("shop/haproxy.cfg");
@@ -113,9 +111,7 @@ fn start(shop: &mut Hosts, host: usize) {
 
 #[test]
 fn a_host_counts_once_whether_its_further_addresses_answer_or_not() {
-    if !are_possible() || !is_redis_installed() {
-        return;
-    }
+    skip_unless!(are_possible() && is_redis_installed());
     let mut shop = Hosts::empty();
     shop.init("--hosts db1 db2 db3");
     let names = [1, 2, 3].map(|host| format!("#.{host} db{host}\n#.1{host} db{host}\n#.2{host} db{host}\n"));
@@ -133,9 +129,7 @@ fn a_host_counts_once_whether_its_further_addresses_answer_or_not() {
 
 #[test]
 fn hosts_with_the_directories_of_others_are_named_until_they_get_their_own_files() {
-    if !are_possible() {
-        return;
-    }
+    skip_unless!(are_possible());
     let mut shop = Hosts::empty();
     shop.init("--hosts db1 db2 db3");
     fs::write(shop.path("hosts"), shop.expand("#.1 db1\n#.2 db2\n#.3 db3\n")).unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_interop::harness::are_possible;
-use quorate_interop::{Hosts, Talk as _, Traffic, await_that, pause, setting, shown};
+use quorate_interop::{Hosts, Talk as _, Traffic, await_that, pause, setting, shown, skip_unless};
 use quorate_stdx::Rng;
 
 const COUNTERS: usize = 16;
@@ -170,9 +170,7 @@ fn count_and_read(
 
 #[test]
 fn no_host_shows_an_old_count_through_cuts_pauses_a_handover_and_a_new_shard() {
-    if !are_possible() {
-        return;
-    }
+    skip_unless!(are_possible());
     for seed in 0..setting("QUORATE_RUNS", 1) {
         play_history(seed);
     }

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Hosts, Make, Process, Ran, await_result, await_that, http, is_redis_installed, try_ask};
+use quorate_interop::{
+    Hosts, Make, Process, Ran, await_result, await_that, http, is_redis_installed, skip_unless, try_ask,
+};
 
 use super::operator::{await_output, commands, shell};
 
@@ -142,9 +144,7 @@ fn go_back(shop: &Hosts, counter: &mut Counter, proxy: &Door) {
 
 #[test]
 fn two_stores_share_their_hosts_with_redis_and_one_takes_its_data_and_gives_them_back() {
-    if !is_redis_installed() || Make::Redis88.program().is_none() {
-        return;
-    }
+    skip_unless!(is_redis_installed() && Make::Redis88.program().is_some());
     let shop = &Hosts::empty();
     let _old = [1, 2, 3].map(|host| {
         prepare_redis(shop, host);
@@ -196,9 +196,7 @@ fn two_stores_share_their_hosts_with_redis_and_one_takes_its_data_and_gives_them
 
 #[test]
 fn a_store_of_two_shards_goes_back_to_one_redis_and_to_a_cluster() {
-    if !is_redis_installed() || Make::Redis88.program().is_none() {
-        return;
-    }
+    skip_unless!(is_redis_installed() && Make::Redis88.program().is_some());
     let shop = &Hosts::empty();
     let options = "--port 6479 --no-tls --set cluster-shards=2 --set network-threads=1";
     run(shop, &format!("quorate init shop --hosts #.1 #.2 #.3 #.4 #.5 #.6 {options}"));

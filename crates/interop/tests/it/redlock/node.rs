@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_interop::peers::{node, python};
-use quorate_interop::{Make, Process, Server, Talk, assert_in_time, await_that, examples, repository, tool};
+use quorate_interop::{Make, Process, Server, Talk, assert_in_time, await_that, examples, repository, tests, tool};
 
 use crate::cluster::order_all;
 
@@ -99,14 +99,11 @@ fn redsync_has_one_holder_when_a_majority_restarts_empty() {
     require_one_holder(examples::go(&repository("crates/interop/tests/contender.go"), &place.path().join("contender")));
 }
 
-#[test]
-fn redlock_for_python_has_one_holder_when_a_majority_restarts_empty() {
-    require_one_holder(python("redlock", "contender.py"));
-}
-
-#[test]
-fn redlock_for_node_has_one_holder_when_a_majority_restarts_empty() {
-    require_one_holder(node("redlock", "contender.js"));
+tests! {
+    redlock_for_python_has_one_holder_when_a_majority_restarts_empty =>
+        require_one_holder(python("redlock", "contender.py"));
+    redlock_for_node_has_one_holder_when_a_majority_restarts_empty =>
+        require_one_holder(node("redlock", "contender.js"));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::sentinels::QUICK;
-use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, free_port, items, shown};
+use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, free_port, items, shown, tests};
 
 #[test]
 fn a_replica_reports_an_offset_only_in_the_history_of_its_primary() {
@@ -47,17 +47,9 @@ fn the_replica_with_the_data_is_promoted(servers: Make, sentinels: Make) {
     await_data("the other replica has all keys", || deployment.servers[2].try_ask("DBSIZE") == "100");
 }
 
-#[test]
-fn our_sentinels_promote_the_replica_with_the_data() {
-    the_replica_with_the_data_is_promoted(Ours, Ours);
-}
-
-#[test]
-fn our_sentinels_promote_the_replica_with_the_data_of_a_real_primary() {
-    the_replica_with_the_data_is_promoted(Redis, Ours);
-}
-
-#[test]
-fn real_sentinels_promote_our_replica_with_the_data() {
-    the_replica_with_the_data_is_promoted(Ours, Redis);
+tests! {
+    our_sentinels_promote_the_replica_with_the_data => the_replica_with_the_data_is_promoted(Ours, Ours);
+    our_sentinels_promote_the_replica_with_the_data_of_a_real_primary =>
+        the_replica_with_the_data_is_promoted(Redis, Ours);
+    real_sentinels_promote_our_replica_with_the_data => the_replica_with_the_data_is_promoted(Ours, Redis);
 }

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::sentinels::QUICK;
-use quorate_interop::{Hosts, Talk, assert_contains, assert_in_time, await_that, is_redis_installed, pause, setting};
+use quorate_interop::{
+    Hosts, Talk, assert_contains, assert_in_time, await_that, is_redis_installed, pause, setting, tests,
+};
 
 use super::observer;
 
@@ -59,14 +61,11 @@ fn a_script_that_runs_for_long_is_no_reason(server_lines: &str) {
     nobody_minds(&deployment, || deployment.servers[0].call(&["GET", "any"]) == Some(Reply::Null));
 }
 
-#[test]
-fn a_script_that_runs_for_long_on_many_threads_is_no_reason() {
-    a_script_that_runs_for_long_is_no_reason("network-threads 4");
-}
-
-#[test]
-fn a_script_that_runs_for_long_on_the_only_thread_is_no_reason() {
-    a_script_that_runs_for_long_is_no_reason("network-threads 1");
+tests! {
+    a_script_that_runs_for_long_on_many_threads_is_no_reason =>
+        a_script_that_runs_for_long_is_no_reason("network-threads 4");
+    a_script_that_runs_for_long_on_the_only_thread_is_no_reason =>
+        a_script_that_runs_for_long_is_no_reason("network-threads 1");
 }
 
 #[test]

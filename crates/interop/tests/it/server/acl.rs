@@ -8,7 +8,7 @@ use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::peers::has_program;
 use quorate_interop::sentinels::{NAME, QUICK};
 use quorate_interop::{
-    Hosts, Make, Ran, Server, Talk, assert_begins, assert_contains, await_data, await_that, items, shown,
+    Hosts, Make, Ran, Server, Talk, assert_begins, assert_contains, await_data, await_that, items, shown, skip_unless,
 };
 
 /// A `_` stands for a space within a word.
@@ -414,9 +414,7 @@ fn a_sentinel_has_users_too() {
 
 #[test]
 fn redis_cli_logs_in_as_a_user() {
-    if !has_program("redis-cli") {
-        return;
-    }
+    skip_unless!(has_program("redis-cli"));
     let server = Server::start(&[]);
     server.order("ACL SETUSER u on >p ~a +get +acl|whoami");
     let login = format!("-p {} --user u --pass p --no-auth-warning", server.port());

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Ran, Server, Talk, Traffic, await_data, await_that, dataset, quorate, setting};
+use quorate_interop::{Make, Ran, Server, Talk, Traffic, await_data, await_that, dataset, quorate, setting, tests};
 use quorate_stdx::Rng;
 
 use super::scripts::begin_script;
@@ -100,14 +100,10 @@ fn a_long_log_loads_to_the_same_data() {
     assert_eq!(server.ask("DEBUG DIGEST"), before);
 }
 
-#[test]
-fn a_server_that_is_killed_with_always_has_lost_no_acknowledged_write() {
-    nothing_is_lost_with(ALWAYS);
-}
-
-#[test]
-fn a_server_that_is_killed_with_a_base_of_requests_has_lost_no_acknowledged_write() {
-    nothing_is_lost_with(&format!("{ALWAYS}\naof-use-rdb-preamble no\naof-timestamp-enabled yes"));
+tests! {
+    a_server_that_is_killed_with_always_has_lost_no_acknowledged_write => nothing_is_lost_with(ALWAYS);
+    a_server_that_is_killed_with_a_base_of_requests_has_lost_no_acknowledged_write =>
+        nothing_is_lost_with(&format!("{ALWAYS}\naof-use-rdb-preamble no\naof-timestamp-enabled yes"));
 }
 
 #[test]

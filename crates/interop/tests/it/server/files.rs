@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use quorate_interop::Make::Ours;
 use quorate_interop::sentinels::NAME;
-use quorate_interop::{Process, Server, Talk, await_that, free_port, quorate};
+use quorate_interop::{Process, Server, Talk, await_that, free_port, quorate, skip_unless};
 
 /// Mounts each text file on itself, as containers do. It can then be written but not replaced.
 const MOUNT: &str = "for file in *conf; do mount --bind $file $file; done";
@@ -69,9 +69,7 @@ fn fail_over(script: &str, hinder: impl FnOnce(&Path)) -> Server {
 
 #[test]
 fn a_sentinel_fails_over_with_a_mounted_file_and_on_a_full_disk() {
-    if !can_mount() {
-        return;
-    }
+    skip_unless!(can_mount());
     fail_over(MOUNT, |_| ()).restart();
     // The shell stays in the directory that the new disk hides.
     fail_over("mount -t tmpfs -o size=256k none $PWD; cp conf $PWD", |disk| {
@@ -92,9 +90,7 @@ fn new_node(lines: &str) -> Server {
 
 #[test]
 fn mounted_files_of_a_server_hold_what_was_saved() {
-    if !can_mount() {
-        return;
-    }
+    skip_unless!(can_mount());
     let mut server = behind(MOUNT, new_node(""));
     server.order("CONFIG SET maxmemory 123mb; CONFIG REWRITE; ACL SETUSER alice on nopass +get; ACL SAVE");
     server.order("CLUSTER SET-CONFIG-EPOCH 7; CLUSTER ADDSLOTS 1 2 3");
@@ -238,9 +234,7 @@ fn a_start_removes_what_is_left_of_text_files_and_of_the_append_only_file() {
 
 #[test]
 fn the_threads_and_the_limits_follow_the_memory_of_the_machine() {
-    if !can_mount() {
-        return;
-    }
+    skip_unless!(can_mount());
     let server =
         Server::configured(Ours, &format!("profile cache\nplain-port 0\nmetrics-port 0\ncluster-port {}", free_port()));
     let meminfo = server.directory().join("meminfo");

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Client;
 use quorate_interop::peers::has_program;
-use quorate_interop::{Make, Server, Talk, Traffic, await_that, field, fields};
+use quorate_interop::{Make, Server, Talk, Traffic, await_that, field, fields, skip_unless};
 
 fn start() -> Server {
     Server::start(&["--network-threads", "1"])
@@ -157,9 +157,7 @@ fn info_and_memory_stats_agree_about_the_memory_at_the_start() {
 /// It unmaps the vDSO. The kernel's copy of the auxiliary vector, which also has the size of a page, still points to it.
 #[test]
 fn a_server_under_valgrind_reports_its_memory() {
-    if !has_program("valgrind") {
-        return;
-    }
+    skip_unless!(has_program("valgrind"));
     let server = Server::start(&["--network-threads", "1", "--io-uring", "no"]);
     let server = server.under(["valgrind", "--quiet", "--tool=none"].map(Into::into).to_vec());
     let mut client = server.connect();

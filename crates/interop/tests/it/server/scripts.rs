@@ -1,7 +1,7 @@
 //! Scripts and functions, on a server with several network threads.
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Server, Talk, await_result, side_by_side};
+use quorate_interop::{Server, Talk, await_result, side_by_side, tests};
 
 pub(crate) const ENDLESS: &str = "while true do end";
 
@@ -143,14 +143,11 @@ fn all_are_answered_while_a_script_runs(arguments: &[&str], request: &str) {
     }
 }
 
-#[test]
-fn nobody_is_left_without_an_answer_by_a_script_that_came_between() {
-    all_are_answered_while_a_script_runs(&[], "GET elsewhere");
-}
-
-#[test]
-fn nor_is_who_waits_for_the_disk() {
-    all_are_answered_while_a_script_runs(&["--appendonly", "yes", "--appendfsync", "always"], "SET elsewhere 1");
+tests! {
+    nobody_is_left_without_an_answer_by_a_script_that_came_between =>
+        all_are_answered_while_a_script_runs(&[], "GET elsewhere");
+    nor_is_who_waits_for_the_disk =>
+        all_are_answered_while_a_script_runs(&["--appendonly", "yes", "--appendfsync", "always"], "SET elsewhere 1");
 }
 
 #[test]

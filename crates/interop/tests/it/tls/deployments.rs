@@ -6,13 +6,12 @@ use quorate_interop::certificates::Authority;
 
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
-    Hosts, Make, Server, Talk, assert_contains, await_data, await_that, free_port, is_redis_installed, shown, tool,
+    Hosts, Make, Server, Talk, assert_contains, await_data, await_that, free_port, is_redis_installed, shown,
+    skip_unless, tests, tool,
 };
 
 fn fail_over(last: Make) {
-    if last == Redis && !is_redis_installed() {
-        return;
-    }
+    skip_unless!(last == Ours || is_redis_installed());
     let authority = Authority::with_both();
     let makes = [Ours, Ours, last];
     let leader = free_port();
@@ -51,14 +50,9 @@ fn fail_over(last: Make) {
     assert_eq!(named, format!("[127.0.0.1 {next}]"), "clients must be able to use TLS, too");
 }
 
-#[test]
-fn our_sentinels_fail_over_what_is_reached_over_tls_alone() {
-    fail_over(Ours);
-}
-
-#[test]
-fn a_real_sentinel_and_a_real_server_take_part_over_tls() {
-    fail_over(Redis);
+tests! {
+    our_sentinels_fail_over_what_is_reached_over_tls_alone => fail_over(Ours);
+    a_real_sentinel_and_a_real_server_take_part_over_tls => fail_over(Redis);
 }
 
 /// Forms a cluster that encrypts all connections between its nodes, and returns each with its TLS port. The first ones get `slots`,

@@ -1,7 +1,7 @@
 //! Which server takes over, and which ones a Sentinel takes for the same.
 
 use quorate_client::Reply;
-use quorate_interop::{Hosts, Make, Server, Talk, await_that, is_redis_installed};
+use quorate_interop::{Hosts, Make, Server, Talk, await_that, is_redis_installed, skip_unless};
 
 use super::{SERVER, hand_over, pair, replica_of, sentinel_of, try_hand_over};
 
@@ -65,9 +65,7 @@ fn failover_accepts_the_address_of_a_replica_that_announces_a_name() {
 
 #[test]
 fn a_primary_of_redis_is_paused_until_it_follows() {
-    if !is_redis_installed() {
-        return;
-    }
+    skip_unless!(is_redis_installed());
     let primary = Server::configured(Make::Redis, "repl-diskless-sync-delay 0");
     let replica = replica_of(&primary, "");
     let _sentinel = sentinel_of(&primary, Make::Redis, "");

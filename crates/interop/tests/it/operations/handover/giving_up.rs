@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use quorate_interop::{Make, Process, Server, Talk, await_that, is_redis_installed};
+use quorate_interop::{Make, Process, Server, Talk, await_that, is_redis_installed, skip_unless};
 
 use super::{pair, sentinel_of, tool, try_hand_over};
 
@@ -59,9 +59,7 @@ fn writes_go_on_under_our_sentinel_whoever_gives_up() {
 
 #[test]
 fn a_sentinel_of_redis_is_not_asked_while_its_replica_lacks_writes() {
-    if !is_redis_installed() {
-        return;
-    }
+    skip_unless!(is_redis_installed());
     let [primary, replica] = pair("");
     let sentinel = sentinel_of(&primary, Make::Redis, "");
     replica.order("CLIENT PAUSE 600000 WRITE");
@@ -73,9 +71,7 @@ fn a_sentinel_of_redis_is_not_asked_while_its_replica_lacks_writes() {
 
 #[test]
 fn no_write_waits_for_a_sentinel_of_redis_in_tilt_mode() {
-    if !is_redis_installed() {
-        return;
-    }
+    skip_unless!(is_redis_installed());
     let [primary, _replica] = pair("");
     let sentinel = sentinel_of(&primary, Make::Redis, "sentinel down-after-milliseconds mymaster 60000");
     sentinel.order("SENTINEL DEBUG TILT-TRIGGER 1");

@@ -9,7 +9,9 @@ use std::time::Duration;
 use quorate_interop::certificates::Authority;
 use quorate_interop::router::{Directory, Discovery, Limits};
 use quorate_interop::writers::{Notice, Pace, Plan, Writers};
-use quorate_interop::{Make, Ran, Server, TIMEOUT, await_that, free_port, is_redis_installed, side_by_side};
+use quorate_interop::{
+    Make, Ran, Server, TIMEOUT, await_that, free_port, is_redis_installed, side_by_side, skip_unless, tests,
+};
 
 use super::{SERVER, tool};
 
@@ -262,21 +264,15 @@ fn play_all(coordinator: Coordinator) {
     }
 }
 
-#[test]
-fn no_way_to_ask_loses_a_write_without_sentinels() {
-    play_all(Coordinator::Nobody);
-}
-
-#[test]
-fn no_way_to_ask_loses_a_write_under_our_sentinels() {
-    play_all(Coordinator::Quorate);
+tests! {
+    no_way_to_ask_loses_a_write_without_sentinels => play_all(Coordinator::Nobody);
+    no_way_to_ask_loses_a_write_under_our_sentinels => play_all(Coordinator::Quorate);
 }
 
 #[test]
 fn no_way_to_ask_loses_a_write_under_sentinels_of_redis() {
-    if is_redis_installed() {
-        play_all(Coordinator::Redis);
-    }
+    skip_unless!(is_redis_installed());
+    play_all(Coordinator::Redis);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use quorate_interop::harness::are_possible;
-use quorate_interop::{Hosts, Ran, Server, Talk, await_that, try_ask};
+use quorate_interop::{Hosts, Ran, Server, Talk, await_that, skip_unless, try_ask};
 
 /// Returns the path of a new copy of the directory for applications.
 fn copy_application(shop: &Hosts, name: &str) -> String {
@@ -72,9 +72,7 @@ fn renumber(shop: &Hosts, moved: usize, new: &str) {
 
 #[test]
 fn proxies_and_sentinel_clients_follow_a_host_whose_address_changes() {
-    if !are_possible() {
-        return;
-    }
+    skip_unless!(are_possible());
     let shop = Hosts::apart(3).found(3, "--no-tls");
     let as_application = || {
         let [primary, ..] = shop.roles();
