@@ -41,7 +41,11 @@ fn the_readme_s_one_command_leads_to_a_dashboard_and_an_address_that_outlives_th
     assert!(readme.contains(" -- up --dashboard\n"), "README.md must show this command");
     let port = free_port();
     let plain = free_port();
-    let local = Hosts::up(&format!("--dashboard {port} --plain-port {plain}"));
+    let local = Hosts::for_trial();
+    let said = local.try_up(&format!("--dashboard {port} --plain-port {plain}")).must();
+    assert!(said.contains("cluster of 1 shard"), "{said}");
+    // The first screen shows no election of the balance.
+    assert!(!said.contains("coordinat") && !said.contains("balance starting"), "{said}");
     await_healthy(port, 3);
     connect(plain).order("SET hello world");
     local.must("chaos kill primary");
@@ -263,14 +267,6 @@ fn up_says_that_port_6379_is_taken_and_names_another() {
         await_that("that port takes a write", || try_ask(localhost(6390), "SET hello world") == "OK");
     };
     Lan::create(2).unwrap().within(0, in_own_network).unwrap();
-}
-
-#[test]
-fn the_first_screen_shows_no_election_of_the_balance() {
-    let local = Hosts::for_trial();
-    let said = local.try_up(&format!("--plain-port {}", free_port())).must();
-    assert!(said.contains("cluster of 1 shard"), "{said}");
-    assert!(!said.contains("coordinat") && !said.contains("balance starting"), "{said}");
 }
 
 #[test]

@@ -8,7 +8,7 @@ mod site;
 
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Make, assert_in_time, await_that, setting, skip_unless};
+use quorate_interop::{Make, assert_in_time, await_that, setting, side_by_side, skip_unless};
 use script::Step::*;
 use script::Strategy::{self, Cluster, Replicas, Sentinels};
 use script::{FAILURE_TIMEOUT, LOG, NO_FILES, Runbook, SNAPSHOTS, Step, TOLERANCE};
@@ -62,14 +62,15 @@ fn a_stopped_primary_with_files_returns_as_the_primary() {
     }
 }
 
-/// Plays a runbook whose last step leaves nothing to wait for, under each strategy. Returns the lost keys.
+/// Plays a runbook whose last step leaves nothing to wait for, under all strategies at once. Returns the lost keys.
 #[track_caller]
-fn require_no_timeout(strategies: &[Strategy], persistence: &'static str, steps: &[Step]) -> Vec<String> {
+fn require_no_timeout(strategies: &[Strategy], persistence: &'static str, steps: &[Step]) -> Vec<(Strategy, String)> {
+    let runbooks = strategies.iter().map(|strategy| Runbook::new(*strategy, persistence, steps.to_vec()));
+    let plays = side_by_side(runbooks, |runbook| play(&runbook, Make::Ours));
     let mut lost = Vec::new();
-    for strategy in strategies {
-        let (outcome, _site) = play(&Runbook::new(*strategy, persistence, steps.to_vec()), Make::Ours);
+    for (strategy, (outcome, _site)) in strategies.iter().zip(&plays) {
         assert_in_time!(outcome.stale < Duration::from_secs(8), "{strategy:?}: {outcome:?}");
-        lost.extend(outcome.lost);
+        lost.extend(outcome.lost.iter().map(|key| (*strategy, key.clone())));
     }
     lost
 }
@@ -77,9 +78,7 @@ fn require_no_timeout(strategies: &[Strategy], persistence: &'static str, steps:
 /// The same, and no key may be lost.
 #[track_caller]
 fn require_no_loss(strategies: &[Strategy], persistence: &'static str, steps: &[Step]) {
-    for strategy in strategies {
-        assert_eq!(require_no_timeout(&[*strategy], persistence, steps), [""; 0], "{strategy:?}");
-    }
+    assert_eq!(require_no_timeout(strategies, persistence, steps), []);
 }
 
 #[test]

@@ -10,9 +10,10 @@ use super::operator::{await_said, parts_of, written_for_cli};
 
 const STATUS: &str = "status --tls --cacert shop/ca.crt";
 
-/// One replica is away, and the other does a long full sync. Also returns the primary.
-fn store_with_one_copy() -> Option<(Hosts, usize)> {
-    let mut shop = Hosts::store("")?;
+#[test]
+fn a_store_with_one_copy_serves_reads_and_acknowledges_writes_only_after_the_operator_has_allowed_it() {
+    let Some(mut shop) = Hosts::store("") else { return };
+    // One replica is away, and the other does a long full sync.
     let [primary, syncing, absent] = shop.roles();
     assert!(shop.ask(primary, 6380, "syncset alone").starts_with("ERR A replica stores a second copy"));
     let pairs = Vec::from_iter((0..600).map(|number| format!("{{old}}{number} 1")));
@@ -22,32 +23,23 @@ fn store_with_one_copy() -> Option<(Hosts, usize)> {
     shop.kill(absent);
     shop.lose_data(syncing);
     shop.start(syncing);
-    Some((shop, primary))
-}
-
-#[test]
-fn a_store_acknowledges_with_one_copy_only_after_the_operator_has_allowed_it() {
-    let Some((shop, primary)) = store_with_one_copy() else { return };
-    await_that("a write gets the remedy", || {
-        let reply = shop.ask(primary, 6380, "set order paid");
-        assert_ne!(reply, "OK");
-        reply.starts_with("NOREPLICAS") && reply.contains("SYNCSET ALONE")
-    });
     await_said(&shop, &format!("{STATUS} #.{primary}:6380"), "SYNCSET ALONE");
-    await_that("the primary agrees", || shop.ask(primary, 6380, "syncset alone") == "OK");
-    shop.await_write(primary, "set order paid");
-    await_said(&shop, &format!("{STATUS} #.{primary}:6380"), "it is alone in its sync set");
-}
 
-#[test]
-fn heartbeats_stop_no_reads_while_a_store_has_one_copy() {
-    let Some((shop, primary)) = store_with_one_copy() else { return };
-    await_said(&shop, &format!("{STATUS} #.{primary}:6380"), "SYNCSET ALONE");
+    // Heartbeats stop no reads.
     assert_eq!(shop.ask(primary, 6380, "config set repl-ping-replica-period 1"), "OK");
     let offset = || shop.ask(primary, 6380, "role").lines().nth(1).unwrap().to_owned();
     let before = offset();
     await_that("the log has a new heartbeat", || offset() != before);
     await_that("the store serves reads", || shop.ask(primary, 6379, "get {old}7") == "1");
+
+    await_that("a write gets the remedy", || {
+        let reply = shop.ask(primary, 6380, "set order paid");
+        assert_ne!(reply, "OK");
+        reply.starts_with("NOREPLICAS") && reply.contains("SYNCSET ALONE")
+    });
+    await_that("the primary agrees", || shop.ask(primary, 6380, "syncset alone") == "OK");
+    shop.await_write(primary, "set order paid");
+    await_said(&shop, &format!("{STATUS} #.{primary}:6380"), "it is alone in its sync set");
 }
 
 #[test]

@@ -103,7 +103,9 @@ fn a_primary_that_loads_its_data_is_not_taken_for_empty() {
 
 #[test]
 fn a_primary_writes_again_as_soon_as_an_attempt_to_replace_it_has_failed() {
-    let mut deployment = Hosts::watched(&[Make::Ours], &[Make::Ours; 3], "").unwrap();
+    // Sentinels that know no replica wait for this time, also if the primary refuses connections.
+    let lines = "sentinel down-after-milliseconds mymaster 3000";
+    let mut deployment = Hosts::watched(&[Make::Ours], &[Make::Ours; 3], lines).unwrap();
     let primary = &mut deployment.servers[0];
     await_that("all Sentinels confirm the primary", || primary.info("tenure_monitors") == "3");
     for sentinel in &deployment.sentinels {
