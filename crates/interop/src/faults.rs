@@ -18,8 +18,8 @@ pub use self::load::Load;
 pub use self::pauses::{Failure, Pause, Trial};
 pub use self::suite::{Row, WriteCounts};
 use self::table::{growth_table, table};
+use crate::harness::are_possible;
 use crate::harness::runs::{Score, Verdict, play_all, seconds};
-pub use crate::harness::{Disk, Lan, SlowDisk, are_possible};
 
 /// Test Sentinel or Cluster under real network faults. Each node gets a temporary network namespace.
 #[derive(clap::Subcommand)]

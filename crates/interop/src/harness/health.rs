@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Topology;
 use super::deployment::Deployment;
 use crate::router::{Discovery, texts};
-use crate::sentinels::NAME;
+use crate::sentinels::{NAME, check_view};
 
 /// The reply to INFO or CLUSTER INFO; empty if there was none.
 pub(crate) struct Info(String);
@@ -92,17 +92,11 @@ impl Deployment {
         Ok(())
     }
 
-    /// Checks that a Sentinel knows all others and all replicas, and has no doubt about the primary.
     pub(crate) fn check_sentinel(&self, host: usize) -> Result<(), String> {
         let view = self.view_of(host);
-        let [sentinels, replicas] = [self.sentinels(), self.servers()].map(|hosts| (hosts.len() - 1).to_string());
-        for (name, wanted) in [("num-other-sentinels", &*sentinels), ("num-slaves", &replicas), ("flags", "master")] {
-            let found = view.get(name);
-            if found != Some(wanted) {
-                return Err(format!("the Sentinel on host {host} has {name} {found:?} instead of {wanted}"));
-            }
-        }
-        Ok(())
+        let checked =
+            check_view(self.sentinels().len(), self.servers().len(), |name| view.get(name).map(str::to_owned));
+        checked.map_err(|flaw| format!("the Sentinel on host {host} {flaw}"))
     }
 
     /// Checks the links, and that clients can find the primaries.

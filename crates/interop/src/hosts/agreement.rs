@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use super::sentinels::{NAME, check_view};
 use super::{Hosts, Origin};
-use crate::sentinels::NAME;
 use crate::{Server, await_result, field};
 
 type Verdict = Result<(), String>;
@@ -48,13 +48,10 @@ impl Hosts {
         }
         // With `tls-replication`, replicas and Sentinels know the primary by its TLS port.
         let port = replicas.first().map_or(Some(primary.port()), |replica| replica.info("master_port").parse().ok());
-        let others = self.sentinels.len().saturating_sub(1).to_string();
-        let known = (self.servers.len() - 1).to_string();
         for sentinel in self.sentinels.iter().filter(|sentinel| sentinel.is_started()) {
             require(sentinel.named_primary() == port, sentinel, "names another primary")?;
-            for (name, wanted) in [("num-other-sentinels", &*others), ("num-slaves", &known), ("flags", "master")] {
-                require(sentinel.field(name).as_deref() == Some(wanted), sentinel, &format!("lacks {name} {wanted}"))?;
-            }
+            check_view(self.sentinels.len(), self.servers.len(), |name| sentinel.field(name))
+                .map_err(|flaw| format!("port {} {flaw}", sentinel.port()))?;
             require(
                 sentinel.try_ask(&format!("SENTINEL CKQUORUM {NAME}")).starts_with("OK"),
                 sentinel,

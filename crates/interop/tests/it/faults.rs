@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::Parser as _;
 use quorate_interop::deadline::MISSED_DEADLINE;
-use quorate_interop::faults::{CLUSTER_CASES, Failure, Row, SENTINEL_CASES, Trial, are_possible};
+use quorate_interop::faults::{CLUSTER_CASES, Failure, Row, SENTINEL_CASES, Trial};
+use quorate_interop::harness::are_possible;
 use quorate_interop::{skip_unless, tests};
 
 use self::Suite::{Cluster, Sentinels};

@@ -12,7 +12,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
 use quorate_interop::dashboard::count_up;
-use quorate_interop::faults::{Lan, are_possible};
+use quorate_interop::harness::{Lan, are_possible};
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
     Hosts, Make, Process, Ran, Server, Talk, assert_begins, assert_contains, await_data, await_that, binary, connect,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::cluster::shares;
-use quorate_interop::faults::SlowDisk;
+use quorate_interop::harness::SlowDisk;
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
     Hosts, Make, Server, Talk, await_data, await_that, cluster, connect, fields, free_port, is_redis_installed,

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::net::{Ipv6Addr, TcpStream};
 
-use quorate_interop::faults::{Lan, are_possible};
+use quorate_interop::harness::{Lan, are_possible};
 use quorate_interop::{Make, Server, TIMEOUT, Wire, await_that, http, localhost, metrics, skip_unless};
 
 fn is_live(port: u16) -> bool {

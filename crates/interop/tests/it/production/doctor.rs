@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use quorate_interop::cluster::lone;
 use quorate_interop::delay::distant;
-use quorate_interop::faults::{Load, SlowDisk};
+use quorate_interop::faults::Load;
+use quorate_interop::harness::SlowDisk;
 use quorate_interop::{Hosts, Server, Talk, Traffic, await_that, binary, free_port, localhost, tool, try_ask};
 
 use super::operator::written;

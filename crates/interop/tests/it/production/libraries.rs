@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quorate_interop::faults::are_possible;
+use quorate_interop::harness::are_possible;
 use quorate_interop::peers::{self, BackgroundWriter};
 use quorate_interop::{Hosts, Ran, TIMEOUT, Talk as _, await_that, fields, is_redis_installed, items, skip_unless};
 use redis::cluster::ClusterClient;

@@ -5,7 +5,7 @@ use std::fs;
 use std::net::TcpStream;
 use std::process::Command;
 
-use quorate_interop::faults::are_possible;
+use quorate_interop::harness::are_possible;
 use quorate_interop::{Hosts, Process, Talk, await_that, binary, is_redis_installed, peers, skip_unless};
 
 use super::operator::{await_said, shell};
