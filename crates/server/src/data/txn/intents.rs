@@ -69,6 +69,8 @@ pub fn postpones_exclusive(
         && let Ok(moved) = args.int(2)
         && (data.txn.pins(|slot| i64::from(slot) == moved) || data.shares.pins(|slot| i64::from(slot) == moved))
     {
+        // A share stays open for a while after its run, so the shares on a busy slot overlap for ever.
+        data.shares.drain(data.mono());
         postpone_briefly(data, client, session);
         return true;
     }
