@@ -153,6 +153,8 @@ impl Flags {
     pub const ELEMENTWISE: Flags = Flags(1 << 39);
     /// Redis may log it as it logs an expiry, so only its statistics show that a client has deleted something.
     pub const LOGS_DELETION: Flags = Flags(1 << 40);
+    /// A write that doesn't block, and whose reply may have stored values, and so any size.
+    pub const RETURNS_VALUES: Flags = Flags(1 << 41);
     /// In the ACL category `dangerous`, although it is not for administrators.
     pub const DANGEROUS: Flags = Flags(1 << 34);
 
@@ -471,6 +473,12 @@ impl Spec {
     /// Whether it can't change a key, not even a cache within its value.
     pub fn only_reads(&self) -> bool {
         self.flags.has(Flags::READONLY) && self.keys.iter().all(|(_, access)| !access.writes())
+    }
+
+    /// Whether it is a write whose reply to these arguments is short, whatever the keys hold.
+    pub fn is_write_with_short_reply(&self, args: Args<'_>) -> bool {
+        let only_overwrites = || self.precisely.is_some_and(|access_of| access_of(args).overwrites());
+        self.flags.has(Flags::WRITE) && (!self.flags.has(Flags::RETURNS_VALUES) || only_overwrites())
     }
 
     /// Whether a request with these arguments needs exclusive access to the whole keyspace.

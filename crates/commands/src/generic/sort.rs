@@ -30,7 +30,7 @@ const SORTED: Spec = Spec {
 /// SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA] [STORE destination]
 pub(crate) static SORT: Spec = Spec::of(SORTED, "sort", AtLeast(2), |cx, args| sort(cx, args, true))
     .on_keys(
-        Flags::GROWING.and(Flags::DANGEROUS),
+        Flags::GROWING.and(Flags::RETURNS_VALUES).and(Flags::DANGEROUS),
         &[
             (Keys::At(1), Access::READ),
             (Keys::Parsed(|_, _| {}), Access::READ),

@@ -16,7 +16,7 @@ const COST: &str = "O(N+log(M)) for N members in the cells around the shape and 
 pub(crate) static GEORADIUS: Spec =
     Spec::of(GEO, "georadius", AtLeast(6), |cx, args| search(cx, args, Kind::Radius { may_store: true }))
         .on_keys(
-            Flags::GROWING,
+            Flags::GROWING.and(Flags::RETURNS_VALUES),
             &[
                 (Keys::At(1), Access::READ),
                 (Keys::After { word: "STORE", from: 6, many: false }, Access::OVERWRITE),
@@ -38,7 +38,7 @@ pub(crate) static GEORADIUS: Spec =
 pub(crate) static GEORADIUSBYMEMBER: Spec =
     Spec::of(GEO, "georadiusbymember", AtLeast(5), |cx, args| search(cx, args, Kind::ByMember { may_store: true }))
         .on_keys(
-            Flags::GROWING,
+            Flags::GROWING.and(Flags::RETURNS_VALUES),
             &[
                 (Keys::At(1), Access::READ),
                 (Keys::After { word: "STORE", from: 5, many: false }, Access::OVERWRITE),

@@ -15,14 +15,14 @@ const EXTENDED: Spec = HASH.since("8.0.0").complexity("O(N) for N fields");
 
 /// HGETDEL key FIELDS numfields field [field ...]
 pub(crate) static HGETDEL: Spec = Spec::of(EXTENDED, "hgetdel", AtLeast(5), hgetdel)
-    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
+    .on_keys(Flags::FAST_WRITE.and(Flags::RETURNS_VALUES), &[(Keys::At(1), Access::READ_DELETE)])
     .also(Flags::LOGS_DELETION)
     .summary("Returns the values of fields of a hash and removes them.")
     .arguments("key=key#0 fields`FIELDS`{ numfields=integer field* }");
 
 /// HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field ...]
 pub(crate) static HGETEX: Spec = Spec::of(EXTENDED, "hgetex", AtLeast(5), hgetex)
-    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_UPDATE)])
+    .on_keys(Flags::FAST_WRITE.and(Flags::RETURNS_VALUES), &[(Keys::At(1), Access::READ_UPDATE)])
     .summary("Returns the values of fields of a hash, and sets their expiration time.")
     .arguments(
         "key=key#0 expiration?( seconds=integer`EX` | milliseconds=integer`PX` | \

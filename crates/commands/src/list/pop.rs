@@ -11,8 +11,9 @@ use crate::exec::as_list;
 use crate::pop::from_first;
 use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout};
 
-const POP: Spec =
-    LIST.on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)]).complexity("O(N) for N elements");
+const POP: Spec = LIST
+    .on_keys(Flags::FAST_WRITE.and(Flags::RETURNS_VALUES), &[(Keys::At(1), Access::READ_DELETE)])
+    .complexity("O(N) for N elements");
 
 const BPOP: Spec = LIST
     .on_keys(Flags::WRITE.and(Flags::BLOCKING), &[(Keys::Span { first: 1, last: -2, step: 1 }, Access::READ_DELETE)])
@@ -46,7 +47,7 @@ pub(crate) static BRPOP: Spec = Spec::of(BPOP, "brpop", AtLeast(3), |cx, args| b
 /// LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]
 pub(crate) static LMPOP: Spec =
     Spec::of(LIST, "lmpop", AtLeast(4), |cx, args| from_first(cx, args, false, &ENDS, mpop))
-        .on_keys(Flags::WRITE, &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)])
+        .on_keys(Flags::WRITE.and(Flags::RETURNS_VALUES), &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)])
         .with_split(Split::FirstFound)
         .since("7.0.0")
         .complexity("O(N+M) for N keys and M elements")

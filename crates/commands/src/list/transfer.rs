@@ -10,7 +10,10 @@ use crate::exec::as_list;
 use crate::{Access, Args, Class, Exec, Flags, Keys, Outcome, Spec, Split, Timeout};
 
 const MOVE: Spec = LIST
-    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)])
+    .on_keys(
+        Flags::GROWING.and(Flags::RETURNS_VALUES),
+        &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)],
+    )
     .with_split(Split::Element);
 const BLOCKING_MOVE: Spec = MOVE.with_flags(Flags::GROWING.and(Flags::BLOCKING));
 

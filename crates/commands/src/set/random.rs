@@ -15,7 +15,7 @@ use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec}
 
 /// SPOP key [count]
 pub(crate) static SPOP: Spec = Spec::of(SET, "spop", AtLeast(2), spop)
-    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
+    .on_keys(Flags::FAST_WRITE.and(Flags::RETURNS_VALUES), &[(Keys::At(1), Access::READ_DELETE)])
     .with_tips(&["nondeterministic_output"])
     .complexity("O(N) for N members taken; O(M) for a set of M members if there are several")
     .summary("Removes and returns one or more members of a set, chosen at random.")

@@ -12,7 +12,7 @@ use crate::pop::from_first;
 use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec, Split, Timeout};
 
 const POPPING: Spec = SORTED_SET
-    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
+    .on_keys(Flags::FAST_WRITE.and(Flags::RETURNS_VALUES), &[(Keys::At(1), Access::READ_DELETE)])
     .since("5.0.0")
     .complexity("O(log(N)*M) for M members taken of N");
 
@@ -51,7 +51,7 @@ pub(crate) static BZPOPMIN: Spec = Spec::of(BLOCKING, "bzpopmin", AtLeast(3), |c
 /// ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]
 pub(crate) static ZMPOP: Spec =
     Spec::of(SORTED_SET, "zmpop", AtLeast(4), |cx, args| from_first(cx, args, false, &ENDS, mpop))
-        .on_keys(Flags::WRITE, &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)])
+        .on_keys(Flags::WRITE.and(Flags::RETURNS_VALUES), &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)])
         .with_split(Split::FirstFound)
         .since("7.0.0")
         .complexity("O(K)+O(M*log(N)) for K keys and M members taken of N")

@@ -12,7 +12,7 @@ use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
 /// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
 pub(crate) static XAUTOCLAIM: Spec = Spec::of(STREAM, "xautoclaim", AtLeast(6), xautoclaim)
-    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
+    .on_keys(Flags::FAST_WRITE.and(Flags::RETURNS_VALUES), &[(Keys::At(1), Access::DELETE)])
     .with_tips(&["nondeterministic_output"])
     .since("6.2.0")
     .complexity("O(N) for N examined entries, at most ten times the count")
@@ -23,7 +23,7 @@ pub(crate) static XAUTOCLAIM: Spec = Spec::of(STREAM, "xautoclaim", AtLeast(6), 
 /// XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-ms] [RETRYCOUNT count] [FORCE] [JUSTID]
 /// [LASTID id]
 pub(crate) static XCLAIM: Spec = Spec::of(STREAM, "xclaim", AtLeast(6), xclaim)
-    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::UPDATE)])
+    .on_keys(Flags::FAST_WRITE.and(Flags::RETURNS_VALUES), &[(Keys::At(1), Access::UPDATE)])
     .with_tips(&["nondeterministic_output"])
     .complexity("O(log(N)) for each ID, with N pending entries")
     .also(Flags::ELEMENTWISE)

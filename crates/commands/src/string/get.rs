@@ -19,7 +19,7 @@ pub(crate) static GET: Spec = Spec::of(STRING, "get", Exactly(2), get)
 
 /// GETDEL key
 pub(crate) static GETDEL: Spec = Spec::of(STRING, "getdel", Exactly(2), getdel)
-    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
+    .on_keys(Flags::FAST_WRITE.and(Flags::RETURNS_VALUES), &[(Keys::At(1), Access::READ_DELETE)])
     .since("6.2.0")
     .also(Flags::LOGS_DELETION)
     .summary("Returns the string value of a key and removes the key.")
@@ -27,7 +27,7 @@ pub(crate) static GETDEL: Spec = Spec::of(STRING, "getdel", Exactly(2), getdel)
 
 /// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
 pub(crate) static GETEX: Spec = Spec::of(STRING, "getex", AtLeast(2), getex)
-    .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_UPDATE)])
+    .on_keys(Flags::FAST_WRITE.and(Flags::RETURNS_VALUES), &[(Keys::At(1), Access::READ_UPDATE)])
     .since("6.2.0")
     .also(Flags::LOGS_DELETION)
     .summary("Returns the string value of a key, and sets or removes its expiration time.")
@@ -39,7 +39,7 @@ pub(crate) static GETEX: Spec = Spec::of(STRING, "getex", AtLeast(2), getex)
 
 /// GETSET key value
 pub(crate) static GETSET: Spec = Spec::of(STRING, "getset", Exactly(3), getset)
-    .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
+    .on_keys(Flags::FAST_GROWING.and(Flags::RETURNS_VALUES), &[(Keys::At(1), Access::READ_UPDATE)])
     .replaced_by("6.2.0", "SET with GET")
     .summary("Sets the string value of a key, and returns the old value.")
     .arguments("key=key#0 value");

@@ -23,7 +23,10 @@ pub(crate) static PSETEX: Spec =
 /// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
 pub(crate) static SET: Spec = Spec::of(STRING, "set", AtLeast(3), set)
-    .on_keys(Flags::GROWING, &[(Keys::At(1), Access::of(&["RW", "access", "update", "variable_flags"]))])
+    .on_keys(
+        Flags::GROWING.and(Flags::RETURNS_VALUES),
+        &[(Keys::At(1), Access::of(&["RW", "access", "update", "variable_flags"]))],
+    )
     .with_precise_access(|args| {
         // Only GET and the comparisons read the old value.
         let reads = (3..args.len()).any(|at| args.is(at, "GET") || Comparison::parse(args, at).is_some());

@@ -51,6 +51,8 @@ pub trait Command: Copy {
     fn resolve(words: &[&[u8]]) -> Option<Self>;
     fn role(self) -> Role;
     fn is_write(self) -> bool;
+    /// Whether it is a write that returns no stored value.
+    fn is_write_with_short_reply(self, words: &[&[u8]]) -> bool;
     fn is_blocking(self) -> bool;
     /// Whether it is harmless to run it again after its reply was lost.
     fn is_repeatable(self) -> bool;

@@ -14,7 +14,8 @@
 //! and the transaction then counts as refused. An owner that has reported its share to a finisher refuses the withdrawal, because that
 //! finisher may have run its own share.
 //!
-//! Only writes form shares. The reply of a read may be of any size, and a share can't be refused for that.
+//! Only writes with short replies form shares. The reply of a read or a pop may be of any size. A share can't be refused for that, and
+//! its owner must keep all its replies for a gateway that comes late.
 
 use quorate_resp::{Request, Requests, push_multibulk};
 use quorate_stdx::{Mono, UnixMs};
@@ -82,7 +83,9 @@ impl<S: SessionDriver> Client<'_, S> {
     }
 
     fn may_be_in_share(&self, command: S::Command, words: &[&[u8]]) -> bool {
-        command.is_write() && self.driver.is_admitted(command, words) && self.driver.effect(command) != Effect::Unlogged
+        command.is_write_with_short_reply(words)
+            && self.driver.is_admitted(command, words)
+            && self.driver.effect(command) != Effect::Unlogged
     }
 
     /// Begins with the requests at the start of the input. Returns false, with nothing done, unless they often change the shard.

@@ -92,7 +92,7 @@ pub enum Message<'a> {
     CarryMessages,
     /// To a proxy, on stream 0: before all other messages, and whenever it has changed.
     Layout(Layout),
-    /// From a proxy, on stream 0: when the link opens, and whenever it has changed. An owner of 6cc1acd takes it for a ping.
+    /// From a proxy, on stream 0: when the link opens, and whenever it has changed. An earlier owner takes it for a ping.
     Report(Box<ProxyReport>),
     /// To a proxy, before the `Close` of a remote session: the client must be closed too. Unless `error` is empty, the remote session's
     /// batch has not run.

@@ -100,9 +100,8 @@ fn pipelines_with_the_same_keys_need_no_transaction() {
         }
     });
     for mut client in clients(&nodes, &proxy) {
-        let replies =
-            client.ask("SET {a}s x; INCRBY b 0; LPUSH c x; GETDEL {a}s; LPOP {b}none; INCRBY {c}2 0; GET {a}3");
-        assert!(replies.starts_with("OK; 80; WRONGTYPE") && replies.ends_with("; x; nil; 80; 80"), "{replies}");
+        let replies = client.ask("SET {a}s x; INCRBY b 0; LPUSH c x; DEL {a}s; SETNX {b}2 x; INCRBY {c}2 0; GET {a}3");
+        assert!(replies.starts_with("OK; 80; WRONGTYPE") && replies.ends_with("; 1; 0; 80; 80"), "{replies}");
     }
     assert_eq!(transaction_count(&nodes), before);
     await_that("all shares have ended", || open_shares(&nodes) == 0);
@@ -249,6 +248,27 @@ fn the_shards_finish_the_pipeline_of_a_dead_proxy() {
 }
 
 #[test]
+fn a_proxy_that_stands_still_loses_no_popped_value() {
+    let (nodes, proxy) = durable_shards(&CAUSAL);
+    let [mut reader, mut writer] = clients(&nodes, &proxy);
+    let job = "x".repeat(600_000);
+    for list in ["{a}l", "{b}l", "{c}l"] {
+        await_that("its shard takes writes", || {
+            reader.ask(&format!("DEL {list}; RPUSH {list} {job} {job}")).ends_with("; 2")
+        });
+    }
+    let replica = stall_third_shard(&nodes, &mut writer);
+    let end_before = nodes.figure(2, "master_repl_offset");
+    writer.send(&["LPOP {a}l; LPOP {b}l; LPOP {c}l"; 2].join("; "));
+    await_that("the last shard has the pops", || nodes.figure(2, "master_repl_offset") > end_before + 100);
+    proxy.signal("-STOP");
+    nodes.signal(replica, "CONT");
+    await_that("they have run", || reader.ask("EXISTS {a}l {b}l {c}l") == "0");
+    proxy.signal("-CONT");
+    assert!((0..6).all(|_| writer.hear() == job));
+}
+
+#[test]
 fn the_shards_finish_the_transaction_of_a_dead_proxy_at_one_time() {
     let (nodes, proxy) = durable_shards(&[&CAUSAL[..], &["--enable-debug-command", "yes"]].concat());
     let [mut reader, mut writer] = clients(&nodes, &proxy);
@@ -294,11 +314,11 @@ fn one_selector_must_allow_all_keys_of_a_command_on_several_shards() {
 }
 
 #[test]
-fn pipelines_do_not_starve_a_script_on_their_keys() {
+fn pipelines_starve_neither_a_script_on_their_keys_nor_a_move_of_their_slot() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
     await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
     let write = |writer: &mut Client| drop(writer.ask(PIPELINE));
-    Traffic::repeating((0..3).flat_map(|_| clients(&nodes, &proxy)), write, |_| {
+    Traffic::repeating((0..3).flat_map(|_| clients(&nodes, &proxy)), write, |traffic| {
         let script = "return{redis.call('INCRBY','c',0),redis.call('INCRBY','b',0),redis.call('INCRBY','a',0)}";
         let mut client = nodes.connect(1);
         for _ in 0..20 {
@@ -306,5 +326,8 @@ fn pipelines_do_not_starve_a_script_on_their_keys() {
             let values = Vec::from_iter(reply.trim_matches(['[', ']']).split(' ').flat_map(str::parse::<u64>));
             assert!(values.len() == 3 && values.is_sorted(), "{reply}");
         }
+        traffic.await_steps(100);
+        let slot_of_a = 15495;
+        nodes.node(2).order(&format!("CLUSTER SETSLOT {slot_of_a} MIGRATING {}", nodes.id(1)));
     });
 }

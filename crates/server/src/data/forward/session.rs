@@ -59,6 +59,10 @@ impl quorate_gateway::Command for &'static Command {
         self.spec.flags.has(Flags::WRITE)
     }
 
+    fn is_write_with_short_reply(self, words: &[&[u8]]) -> bool {
+        self.spec.is_write_with_short_reply(Args::new(words))
+    }
+
     fn is_blocking(self) -> bool {
         self.spec.flags.has(Flags::BLOCKING)
     }

@@ -108,6 +108,10 @@ impl quorate_gateway::Command for Command {
         self.has_written(1) || matches!(self, Command::Queued | Command::SpanningExec)
     }
 
+    fn is_write_with_short_reply(self, _: &[&[u8]]) -> bool {
+        self.is_write()
+    }
+
     fn is_blocking(self) -> bool {
         self == Command::Pop
     }
