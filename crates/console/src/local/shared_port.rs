@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 
-use quorate_access::call_once;
+use quorate_access::AsyncConnection;
 use quorate_resp::Reply;
 use quorate_topology::{Fault, Info};
 
@@ -25,7 +25,12 @@ pub(super) fn of(directory: &Directory) -> Option<u16> {
 
 /// Sends a request to a node's data port.
 pub(super) async fn tell(directory: &Directory, node: &Process, words: &[&str]) -> Result<Reply, Fault> {
-    let ask = async || call_once(&here(node.port), &login(directory), words).await;
+    let ask = async || {
+        let mut connection = AsyncConnection::connect(&here(node.port), &login(directory)).await?;
+        // The reply of a primary that is cut off would wait for its replicas in vain. Other kinds of nodes refuse this request.
+        connection.call(&["CLIENT", "SYNC-REPLICATION", "OFF"]).await?;
+        connection.call(words).await
+    };
     let mut said = ask().await;
     // Each Sentinel that changes a server's role closes the connections of its clients.
     for _ in 0..5 {

@@ -15,8 +15,8 @@ use quorate_interop::dashboard::count_up;
 use quorate_interop::harness::{Lan, are_possible};
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
-    Hosts, Make, Process, Ran, Server, Talk, assert_begins, assert_contains, await_data, await_that, binary, connect,
-    free_port, http, is_redis_installed, localhost, quorate, repository, skip_unless, try_ask,
+    Hosts, Make, Process, Ran, Server, Talk, Traffic, assert_begins, assert_contains, await_data, await_that, binary,
+    connect, free_port, http, is_redis_installed, localhost, quorate, repository, skip_unless, try_ask,
 };
 use serde_json::Value;
 
@@ -75,6 +75,18 @@ fn the_one_address_leads_to_no_paused_or_cut_off_server() {
         local.must("chaos heal server-2");
         assert_eq!(reached(), both);
     }
+}
+
+#[test]
+fn a_primary_can_be_cut_off_while_clients_write() {
+    let local = Hosts::up("replication --nodes 3 -- --sync-replication yes");
+    let primary = localhost(local.first_port());
+    await_that("it takes writes", || try_ask(primary, "SET a 0") == "OK");
+    let write = |_: &mut usize| drop(try_ask(primary, &["INCR a"; 50].join("; ")));
+    Traffic::repeating(0..4, write, |_| {
+        assert_begins(&local.must("chaos partition server-1"), "server-1 is cut off");
+        local.must("chaos heal server-1");
+    });
 }
 
 #[test]
