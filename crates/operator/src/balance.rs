@@ -184,6 +184,9 @@ pub(crate) fn run(entry: SocketAddr, how: &LimitOptions, login: &Login, options:
         // The coordinator may not have heard of the new limits yet.
         let Balance { paused_until, forbidden, .. } = Balance::ask(&mut node)?;
         balance = Balance { paused_until, forbidden, ..balance };
+        if paused_until == 0 && balance.state == "paused" {
+            "waiting".clone_into(&mut balance.state);
+        }
     }
     match options.json {
         true => options.print_json(&balance)?,

@@ -55,7 +55,7 @@ fn an_operator_can_pause_the_balance_at_any_node_which_shows_it_at_once() {
     for host in 0..4 {
         await_text(&cluster, host, "cluster balance @", "coordinates the balance");
         cluster[host].tool("cluster balance @ --pause").require(0, "It is paused");
-        assert!(!cluster[host].tool("cluster balance @ --resume").must().contains("It is paused"));
+        assert!(!cluster[host].tool("cluster balance @ --resume").must().contains("is paused"));
     }
     let replica = &cluster[cluster.owners_and_others().1[0]];
     for (order, state) in [("PAUSE", "paused"), ("RESUME", "balanced")] {
