@@ -1,7 +1,7 @@
 //! The few parts of Markdown that the tools need: headings, their anchors, and links, outside of code.
 
 /// The anchor that code hosts give to a heading: in lower case, with hyphens for spaces and without most punctuation.
-pub(crate) fn anchor(heading: &str) -> String {
+fn anchor(heading: &str) -> String {
     let kept = heading.trim().chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
     kept.map(|c| if c == ' ' { '-' } else { c }).flat_map(char::to_lowercase).collect()
 }

@@ -58,7 +58,7 @@ fn silence(error: std::io::Error) -> String {
     format!("does not answer: {error}")
 }
 
-/// Sends requests at once. An error among the replies is a failure, whose text lacks the server's name.
+/// Sends the requests as one pipeline, and fails if a reply is an error. The caller puts the server's name before that text.
 pub(super) fn ask_all(client: &mut Client, lines: &[String]) -> Result<Vec<Reply>, String> {
     let replies = pipeline(client, &Vec::from_iter(lines.iter().map(words))).map_err(silence)?;
     first_error(&replies).map_or(Ok(replies), |error| Err(format!("answers {error}")))

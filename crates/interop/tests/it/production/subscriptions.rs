@@ -258,7 +258,7 @@ fn the_bus_carries_messages_only_to_a_data_port_with_subscribers() {
         publisher.ask(&format!("PUBLISH round:{round} first"));
         assert_eq!(at_data_port.hear(), format!("[message round:{round} first]"));
         at_data_port.ask("UNSUBSCRIBE");
-        // After so many bytes, the primary asks again.
+        // So many withheld bytes make the primary ask the replica again whether it has subscribers.
         publisher.ask_words(&["PUBLISH", "unheard", &"x".repeat(1 << 20)]);
     }
 }
