@@ -41,8 +41,13 @@ fn roles_are_stored_after_a_handover_without_a_cluster() {
     let primary = Server::configured(Make::Ours, "");
     let replica = primary.replica("");
     replica.await_link();
-    for line in commands("howto/replicas#Change the primary") {
-        let line = line.replace("10.0.0.1:6379", &primary.address().to_string());
+    for server in [&primary, &replica] {
+        assert_eq!(server.ask("CONFIG SET masterauth SECRET requirepass SECRET"), "OK");
+    }
+    let lines = commands("howto/replicas#Change the primary");
+    let (login, steps) = lines.split_first().unwrap();
+    for line in steps {
+        let line = format!("{login}; {line}").replace("10.0.0.1:6379", &primary.address().to_string());
         let line = line.replace("-h 10.0.0.1", &format!("-p {}", primary.port()));
         let line = line.replace("-h 10.0.0.2", &format!("-p {}", replica.port()));
         assert!(!line.contains("10.0."), "{line}");
@@ -92,7 +97,7 @@ fn each_command_for_a_standby_works() {
     for line in commands("standby").iter().filter(|line| !line.contains("secret")) {
         match Vec::from_iter(line.split(' '))[1..] {
             ["init", ..] => {
-                run(&shop, &line.replace("west-1 west-2 west-3", "#.4 #.5 #.6")).must();
+                run(&shop, &line.replace("west-1", "#.4").replace("west-2", "#.5").replace("west-3", "#.6")).must();
                 for host in 1..=6 {
                     run(&shop, &format!("mv */#.{host} host{host}")).must();
                     shop.start(host);
