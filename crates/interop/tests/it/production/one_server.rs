@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use quorate_interop::{Hosts, Talk, await_that, items};
 
+/// A gateway knows the owner's clock only roughly. So it passes on a message that another gateway has acknowledged a moment before.
 #[test]
-fn a_subscriber_gets_exactly_the_messages_that_were_acknowledged_during_its_subscription() {
+fn a_subscriber_gets_each_later_message_and_none_that_its_gateway_has_acknowledged_before() {
     let shop = Hosts::unencrypted();
     let proxy = shop.proxy("");
     let client = |way: usize| if way == 0 { proxy.log_in(&shop.password()) } else { shop.client_at(way, 6379) };
@@ -14,10 +15,9 @@ fn a_subscriber_gets_exactly_the_messages_that_were_acknowledged_during_its_subs
         let mut subscriber = client(way);
         let mut publishers = [0, 1, 2, 3].map(client);
         for round in 0..100 {
-            let publisher = &mut publishers[round % 4];
-            assert_eq!(publisher.ask("MULTI; INCR n; PUBLISH news early; EXEC").rsplit(' ').next(), Some("0]"));
+            assert_eq!(publishers[way].ask("MULTI; INCR n; PUBLISH news early; EXEC").rsplit(' ').next(), Some("0]"));
             assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news 1]");
-            publisher.ask(&format!("MULTI; INCR n; PUBLISH news {round}; EXEC"));
+            publishers[round % 4].ask(&format!("MULTI; INCR n; PUBLISH news {round}; EXEC"));
             assert_eq!(subscriber.ask("UNSUBSCRIBE news"), format!("[message news {round}]"), "way {way}");
             assert_eq!(subscriber.hear(), "[unsubscribe news 0]");
         }
