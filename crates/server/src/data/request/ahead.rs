@@ -73,8 +73,9 @@ impl<'a> Next<'a> {
     /// Writes the words to the beginning of `words`, which must be long enough.
     #[inline]
     pub(crate) fn write_to(&self, words: &mut [&'a [u8]]) {
-        for (to, &span) in words.iter_mut().zip(self.spans) {
-            *to = word(span, self.raw);
+        // Some builds don't inline `zip`, which then costs each request 2 % more instructions.
+        for (index, &span) in self.spans.iter().enumerate() {
+            words[index] = word(span, self.raw);
         }
     }
 }
