@@ -86,6 +86,10 @@ fn tone(tone: Tone) -> Color {
 /// The verdict with the totals of the deployment, and the worst problem.
 fn head_lines(scene: &Scene<'_>, health: &Health, width: usize) -> Vec<Line<'static>> {
     let topology = scene.explorer.topology();
+    // No node has had the time to answer, so there is nothing to judge.
+    if !scene.explorer.is_settled() && topology.live().next().is_none() {
+        return vec![Line::from("exploring").bold(), Line::default()];
+    }
     let verdict = if scene.explorer.is_settled() { health.verdict.word() } else { "exploring" };
     let said = conclusion(topology, health);
     let said = format!("{verdict}  {}", said.split_once(": ").map_or(said.as_str(), |(_, said)| said));

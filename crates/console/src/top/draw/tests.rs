@@ -208,3 +208,11 @@ fn nobody_is_shown_as_nobody() {
     let lines = world.seen(&mut ui(), STANDARD, &[KeyCode::Enter]);
     line(&lines, "connection refused");
 }
+
+#[test]
+fn the_first_screen_names_no_problem_before_a_node_has_been_asked() {
+    let mut world = pair();
+    world.explorer = Explorer::new(&[Address::parse("p.x:1").unwrap()], world.now);
+    let lines = world.seen(&mut ui(), STANDARD, &[]);
+    assert_eq!([lines[0].trim(), lines[1].trim()], ["exploring", ""]);
+}
