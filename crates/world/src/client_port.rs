@@ -159,6 +159,7 @@ impl Store {
             self.work(30 * MS, RUSH / 4)?;
         }
         let calm_until = self.world.env.now;
+        let stalled_hosts = self.world.hosts_stalled_after(calm_until - session_oracles::DELIVERY_TIME);
         let first_syncs = self.full_syncs();
         let victim = self.suffer()?;
         if self.is_storm {
@@ -185,7 +186,7 @@ impl Store {
         }
         // A short backlog is a fault from the start: a subscriber that falls behind it is closed, as on Redis at its buffer's limit.
         if !self.has_old_proxy && self.backlog == FULL_BACKLOG {
-            self.replay()?.check_edges(calm_until)?;
+            self.replay()?.check_edges(calm_until, &stalled_hosts)?;
         }
         if self.is_storm { Ok(()) } else { oracles::check_unnoticed(&self.world.env.clients, victim) }
     }

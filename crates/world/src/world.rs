@@ -321,6 +321,12 @@ impl World {
         }
     }
 
+    /// The hosts with a connection of their own that is stalled beyond `time`.
+    pub(crate) fn hosts_stalled_after(&self, time: u64) -> Vec<usize> {
+        let stalls = self.stalled.iter().filter(|(_, until)| **until > time);
+        stalls.filter_map(|(id, _)| Some(self.env.net.conns.get(id)?.client)).collect()
+    }
+
     fn deliver_soon(&mut self, conn: u64, from: End) {
         let at = self.env.now + self.env.net.delay.draw(&mut self.env.dice);
         self.env.queue.put(at, Event::Deliver { conn, from });

@@ -6,7 +6,7 @@ use super::clients::{Call, Command, Fate, Subscription};
 use super::oracles::Replay;
 
 /// Without a fault, a subscriber has a message this long after the reply to its publisher.
-const DELIVERY_TIME: u64 = 10 * MS;
+pub(super) const DELIVERY_TIME: u64 = 10 * MS;
 /// No message between two hosts takes longer without a fault.
 const LONGEST_WAY: u64 = 4 * MS;
 
@@ -27,7 +27,8 @@ impl Replay<'_> {
     }
 
     /// Before the first fault, a subscription begins when its request is sent, and lasts for as long as PUBLISH counts it.
-    pub(super) fn check_edges(&self, calm_until: u64) -> Result<(), String> {
+    /// `stalled_hosts` still had a stalled link then, which delays the confirmations of their subscribers.
+    pub(super) fn check_edges(&self, calm_until: u64, stalled_hosts: &[usize]) -> Result<(), String> {
         let calls = &self.clients.calls;
         for write in calls.iter().filter(|call| call.request.command.publishes() && self.logged(call).is_some()) {
             let topic = write.request.topic;
@@ -40,7 +41,9 @@ impl Replay<'_> {
                     Vec::from_iter(calls.iter().filter(is_change).take_while(|call| call.sent_at <= write.ended_at));
                 // The subscriber must have had the time to get the message.
                 let is_calm = write.ended_at.saturating_add(DELIVERY_TIME) < calm_until;
-                if changes.is_empty() || !is_calm || self.has_heard(connection, write) {
+                let subscriber = &self.clients.connections[connection];
+                let is_closed_in_stall = subscriber.is_closed && stalled_hosts.contains(&subscriber.host);
+                if changes.is_empty() || !is_calm || is_closed_in_stall || self.has_heard(connection, write) {
                     continue;
                 }
                 if self.clients.counted[&write.request.id].contains(&connection) {

@@ -18,6 +18,11 @@ fn a_former_primary_rejoins_its_shard_after_some_slots_have_moved() {
 }
 
 #[test]
+fn a_subscriber_may_be_closed_while_a_stalled_link_delays_its_confirmation() {
+    assert_eq!(play(591, 3, None, false).0, Ok(()));
+}
+
+#[test]
 fn each_request_runs_once_on_three_shards() {
     assert_all_pass(seeds(4), |seed, is_traced| play(seed, 3, None, is_traced));
 }
