@@ -264,6 +264,10 @@ impl Cluster {
         // This comes before the answer to the packet, so that the answer can contain all extensions that the node understands.
         let is_news = header.knows_extensions && !node.knows_extensions();
         node.told = node.told.and_if(header.knows_extensions, NodeFlags::EXTENSIONS);
+        // The same holds for a restart. Our first answer must tell a primary that its former process has crashed.
+        if let Some((known, told)) = node.identity.as_mut().zip(header.identity) {
+            known.run = told.run;
+        }
         // The header has the epoch of the slots. Only a primary's slots are its own.
         if header.primary.is_none() && header.config_epoch > node.config_epoch {
             node.raise_epoch(header.config_epoch);
