@@ -384,10 +384,8 @@ impl Cluster {
         let shard = self.nodes[primary].shard();
         if self.myself().primary() != Some(primary) {
             self.has_left_covered = if self.has_foreign_data() { self.has_left_covered } else { self.has_spare_copy() };
-            // A former replica that has become a spare may still be known by the ID of our shard.
-            let is_spare = !self.nodes[primary].leads_shard() && self.shard_primary().leads_shard();
             let is_successor = self.nodes[primary].replaces == Some(self.shard_primary().id);
-            let is_ours = is_successor || (self.myself().shard() == shard && !is_spare);
+            let is_ours = is_successor || self.myself().shard() == shard;
             self.data = match (is_ours, self.data) {
                 (true, DataOrigin::Primary | DataOrigin::EarlierPrimary) => DataOrigin::EarlierPrimary,
                 _ => DataOrigin::OtherShard,

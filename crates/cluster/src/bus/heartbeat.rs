@@ -515,10 +515,11 @@ impl Cluster {
             self.nodes.change_all(|node| _ = node.replaces.take_if(|replaced| *replaced == sender));
         }
         let node = self.node_mut(sender);
-        // A replica that becomes a primary without slots has not replaced its primary.
-        node.replaces = node.primary().filter(|_| role == Role::Primary && !header.slots.is_empty());
+        // A replica that becomes a primary without slots has not replaced its primary. It has left that shard.
+        let has_left_shard = node.is_replica() && role == Role::Primary && header.slots.is_empty();
+        node.replaces = node.primary().filter(|_| role == Role::Primary && !has_left_shard);
         // Our own nodes always tell their shard, but not in their first heartbeat after a start.
-        if !node.tells_shard && header.identity.is_none() {
+        if has_left_shard || (!node.tells_shard && header.identity.is_none()) {
             node.shard = None;
         } else if joined.is_some() {
             // The node announces its new shard itself, but later. It may have to take over before.
