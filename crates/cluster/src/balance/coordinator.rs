@@ -141,6 +141,10 @@ impl CoordinatorState {
     }
 
     pub(super) fn on_status_report(&mut self, now: Mono, from: NodeId, status: &StatusReport) {
+        // After a restart, this node may get the same term again. Executors ignore the numbers that they have passed.
+        if let Some(Done { id, .. }) = status.done.filter(|done| done.id.term == self.term) {
+            self.number = self.number.max(id.number);
+        }
         let known = self.members.get(&from);
         let is_same = known.is_some_and(|member| member.run == status.run);
         if is_same && known.is_some_and(|member| status.sent < member.sent) {
