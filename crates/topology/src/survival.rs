@@ -11,6 +11,9 @@ use crate::node::{Node, State, Topology};
 
 type Nodes<'t> = BTreeSet<&'t Address>;
 
+/// The copies of each shard in a store.
+const STORE_COPIES: usize = 3;
+
 struct FatalLoss {
     text: String,
     /// The nodes would survive with a host and a zone for each.
@@ -201,7 +204,8 @@ impl Topology {
                 return Some(format!("take half of the copies of the shard of {} while these move", copies[0]));
             }
         }
-        if let Some(result) = serving().find_map(|shard| self.result_for_sync_set(shard, lost)) {
+        let is_growing = self.is_balancing() && self.nodes.len() >= STORE_COPIES * (serving().count() + 1);
+        if let Some(result) = serving().find_map(|shard| self.result_for_sync_set(shard, lost, is_growing)) {
             return Some(result);
         }
         let is_successor = |replica: &Address| !lost.contains(replica) && self.obstacle_of(replica).is_none();
@@ -210,8 +214,8 @@ impl Topology {
         Some(format!("leave no replica that could take over from {primary}"))
     }
 
-    /// With durable writes, a shard also needs a majority of its own voters.
-    fn result_for_sync_set(&self, shard: &Shard, lost: &Nodes<'_>) -> Option<String> {
+    /// With durable writes, a shard also needs a majority of its own voters. `is_growing` means that a new shard is due.
+    fn result_for_sync_set(&self, shard: &Shard, lost: &Nodes<'_>, is_growing: bool) -> Option<String> {
         let primary = shard.primary.as_ref()?;
         let facts = self.facts_of(primary)?;
         let others = facts.sync_set.iter().chain(&facts.sync_witnesses).map(|voter| self.known_as(voter));
@@ -222,9 +226,17 @@ impl Topology {
         let mut missing = lost.clone();
         missing.extend(members.filter(|member| *member != primary && !shard.replicas.contains(member)));
         // A primary of an earlier release doesn't name its witnesses.
-        let is_known = count > 2;
-        (is_known && !keeps(&voters, &missing, count / 2 + 1))
-            .then(|| format!("leave no majority of the {count} voters of the shard of {primary}"))
+        if count <= 2 {
+            return None;
+        }
+        let majority = count / 2 + 1;
+        let result = format!("leave no majority of the {count} voters of the shard of {primary}");
+        if !keeps(&voters, &missing, majority) {
+            return Some(result);
+        }
+        // The balancer may give an additional copy to the new shard before it has noticed the loss.
+        let may_lose_copy = is_growing && 1 + shard.replicas.len() > STORE_COPIES;
+        (may_lose_copy && !keeps(&voters, &missing, majority + 1)).then(|| format!("{result} while its copies move"))
     }
 
     fn is_balancing(&self) -> bool {
@@ -369,6 +381,22 @@ mod tests {
         assert!(
             matches!(after.survival(), Some(Survival::Fails(why)) if why.contains("zone y would leave no majority"))
         );
+    }
+
+    #[test]
+    fn a_copy_that_a_new_shard_may_take_is_no_reserve() {
+        let survival = |shards: &[&str]| {
+            let mut topology = cluster(shards, "cluster_vote:always cluster_profile:1");
+            let facts = topology.nodes.get_mut(&at("a:1")).unwrap().facts.as_mut().unwrap();
+            facts.sync_set = ["a:1", "b:1", "c:1", "d:1", "e:1"].map(at).into();
+            let [state, change, next] = ["waiting", "", ""].map(String::from);
+            facts.cluster.as_mut().unwrap().balance = Some(crate::Balance { state, change, next, forbidden: vec![] });
+            topology.survival().unwrap()
+        };
+        let first = "a:1/x b:1/y c:1/z d:1/x e:1/y";
+        assert_eq!(survival(&[first, "f:1/x g:1/y h:1/z"]), Survival::Survives);
+        let growing = survival(&[first, "f:1/x g:1/y h:1/z i:1/w"]);
+        assert!(matches!(growing, Survival::Fails(why) if why.ends_with("shard of a:1 while its copies move")));
     }
 
     #[test]

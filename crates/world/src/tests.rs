@@ -76,6 +76,15 @@ mod passing {
         }
     }
 
+    /// A replica of a shard without slots follows its former sibling (2961). A coordinator restarts and gets its term again (2920).
+    /// A new shard takes a copy just after a zone has failed (3590).
+    #[test]
+    fn a_store_finishes_its_growth_after_faults() {
+        for seed in [2920, 2961, 3590] {
+            assert_eq!(year::zones::play(seed, None, false).0, Ok(()), "seed {seed}");
+        }
+    }
+
     #[test]
     fn failovers_that_follow_each_other_stay_quick() {
         let (verdict, _) = year::play(0, &Plan::silence_in_turn(0), None, false);
@@ -135,6 +144,7 @@ mod passing {
         assert_eq!(year::play(293, &Plan::year(293), None, false).0, Ok(()));
     }
 
+    /// Later in that year, a primary returns at a new address, while its replica's link to the former process is still open.
     #[test]
     fn a_node_that_leaves_soon_after_a_failure_learns_that_it_may_stop() {
         assert_eq!(year::play(519, &Plan::year(519), None, false).0, Ok(()));

@@ -441,7 +441,7 @@ impl Cluster {
             "changing"
         } else if balancer.limits.is_paused(now.unix) {
             "paused"
-        } else if table.hindrance().is_none() && table.next_change().is_none() {
+        } else if table.hindrance().is_none() && !table.has_settling_node() && table.next_change().is_none() {
             "balanced"
         } else {
             "waiting"

@@ -266,6 +266,11 @@ impl<'s> Table<'s> {
         Some(format!("slots of {} are being moved by another order", busy.id))
     }
 
+    /// Whether a node answers, but not for long yet. The plan may have work for it in a moment.
+    pub(crate) fn has_settling_node(&self) -> bool {
+        self.planned.iter().any(|entry| entry.presence == Presence::Up && entry.takes_part && !entry.is_settled)
+    }
+
     fn forget(&self) -> Option<Change> {
         let is_gone = |id: &NodeId| place(self.planned, *id).is_some_and(|node| self.planned[node].is_gone);
         self.released().find(is_gone).map(|node| Change::Forget { node })
