@@ -108,6 +108,8 @@ impl Server {
         match news {
             ExportNews::Accepted => env.within(300 * MS, Timer::Copied(conn)),
             ExportNews::Verdict(_) => env.close(conn, End::Client),
+            // The server reports the distance all the time. A machine that has ended its pause needs that to begin the next one.
+            ExportNews::Drained(_) => self.tell_cluster(env, Input::ExportProgress { id, news: ExportNews::Behind(0) }),
             _ => {}
         }
         self.tell_cluster(env, Input::ExportProgress { id, news });
