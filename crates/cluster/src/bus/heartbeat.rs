@@ -258,16 +258,13 @@ impl Cluster {
         if let Some(inbound) = self.inbound.get_mut(&link) {
             inbound.node = Some(sender);
         }
+        self.note_process(sender, header);
         let node = self.node_mut(sender);
         node.heard = now;
         node.offset = CopyEnd::new(header.offset);
         // This comes before the answer to the packet, so that the answer can contain all extensions that the node understands.
         let is_news = header.knows_extensions && !node.knows_extensions();
         node.told = node.told.and_if(header.knows_extensions, NodeFlags::EXTENSIONS);
-        // The same holds for a restart. Our first answer must tell a primary that its former process has crashed.
-        if let Some((known, told)) = node.identity.as_mut().zip(header.identity) {
-            known.run = told.run;
-        }
         // The header has the epoch of the slots. Only a primary's slots are its own.
         if header.primary.is_none() && header.config_epoch > node.config_epoch {
             node.raise_epoch(header.config_epoch);
@@ -279,6 +276,20 @@ impl Cluster {
         if is_news && !self.myself().hostname.is_empty() {
             // Earlier heartbeats to the node lacked our hostname, and it may have passed that on to clients.
             self.send_heartbeat(sender, Heartbeat::Pong);
+        }
+    }
+
+    /// Notes a restart before the packet is answered, because our first answer must tell a primary that it has crashed.
+    fn note_process(&mut self, sender: NodeId, header: &Header) {
+        let Some(told) = header.identity else { return };
+        let may_meet = self.config.seeds > 0 && told.cluster.is_some() && told.cluster == self.membership.cluster;
+        let now = self.now.mono;
+        let node = self.node_mut(sender);
+        let Some(known) = node.identity.as_mut().filter(|known| known.run != told.run) else { return };
+        known.run = told.run;
+        // A seed may crash before it has stored a new node, or told others of it. It gets MEET until it knows this one again.
+        if may_meet && node.knows_us == Some(true) {
+            node.met_at = Some(now);
         }
     }
 
