@@ -145,7 +145,13 @@ mod passing {
         assert_eq!(year::play(293, &Plan::year(293), None, false).0, Ok(()));
     }
 
-    /// Later in that year, a primary returns at a new address, while its replica's link to the former process is still open.
+    /// Its replica's link to the former process is still open. That link was older than the primary's first packet.
+    #[test]
+    fn a_primary_that_returns_at_a_new_address_yields_to_a_replica_with_more() {
+        assert_eq!(year::play(481, &Plan::year(481), None, false).0, Ok(()));
+    }
+
+    /// Later in that year, a primary returns at a new address, too.
     #[test]
     fn a_node_that_leaves_soon_after_a_failure_learns_that_it_may_stop() {
         assert_eq!(year::play(519, &Plan::year(519), None, false).0, Ok(()));

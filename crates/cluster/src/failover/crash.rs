@@ -72,8 +72,12 @@ impl Cluster {
     pub(crate) fn note_stream(&mut self) {
         if self.status.is_linked {
             if self.stream != Stream::Flows {
-                self.restart.followed_run = self.own_primary().and_then(|primary| primary.identity?.run);
+                self.restart.followed_run = None;
                 self.restart.lineage = None;
+            }
+            // After our own start, the stream may come before the primary's first packet.
+            if self.restart.followed_run.is_none() {
+                self.restart.followed_run = self.own_primary().and_then(|primary| primary.identity?.run);
             }
             self.stream = Stream::Flows;
             self.restart.misses_farewell = self.own_primary().is_some_and(|primary| !was_stopped(primary));
