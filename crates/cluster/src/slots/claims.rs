@@ -81,7 +81,9 @@ impl Cluster {
 
     /// Two primaries have the same epoch: the one with the smaller ID takes a new one.
     fn on_collision(&mut self, node: NodeId) {
-        if node <= self.me || !self.may_take_epoch() {
+        // A replica may have been elected in our place. With a greater epoch, this node would take the slots back from it.
+        let may_be_replaced = self.config.is_durable && (self.status.lacks_majority || self.status.lacks_writes);
+        if node <= self.me || !self.may_take_epoch() || may_be_replaced {
             return;
         }
         let epoch = self.myself().config_epoch;
