@@ -13,7 +13,7 @@ use super::{BalanceSettings, Known, Own, Scene};
 use crate::NodeId;
 use crate::timers::{
     BACKING_PROMISE, COORDINATOR_BEAT, COORDINATOR_GRACE, COORDINATOR_LEASE, LONGEST_REST, LOST_AFTER, SETBACK_REST,
-    SETTLING_TIME, SHORTEST_REST, SLOW_COORDINATOR_BEAT, USUAL_MOVE,
+    SETTLING_TIME, SHORTEST_REST, SLOW_COORDINATOR_BEAT, USUAL_MOVE, WRITABLE_DELAY,
 };
 
 /// Number of nodes from which on a cluster is large.
@@ -264,8 +264,12 @@ impl CoordinatorState {
         let differs = scene.nodes.iter().any(|known| known.is_voter() && report_of(known.id).is_some_and(is_other));
         let measure = if differs { Measure::Slots } else { wanted };
         // A node that has died must stop counting before its successor begins to, or they would be enough for another shard.
-        let is_settled =
-            |member: &Member| now.since(member.since) >= SETTLING_TIME && now.since(member.heard) < SETTLING_TIME;
+        let is_settled = |known: &Known, member: &Member| {
+            // A node without work calls itself empty only once it serves, which it doesn't right after its start.
+            let may_be_starting = known.of.is_none() && known.slots == 0 && !member.report.is_empty;
+            let time = if may_be_starting { WRITABLE_DELAY + SETTLING_TIME } else { SETTLING_TIME };
+            now.since(member.since) >= time && now.since(member.heard) < SETTLING_TIME
+        };
         let durability = |known: &Known| report_of(known.id).and_then(|report| report.is_durable);
         let mut primaries = scene.nodes.iter().filter(|known| known.is_voter());
         let is_durable = primaries.any(|known| durability(known) == Some(true));
@@ -291,7 +295,8 @@ impl CoordinatorState {
                     false => Presence::Away,
                 },
                 takes_part: report.is_some(),
-                is_settled: (known.id == own.id || member.is_some_and(is_settled)) && !is_between_roles(known),
+                is_settled: (known.id == own.id || member.is_some_and(|member| is_settled(known, member)))
+                    && !is_between_roles(known),
                 // A replica that does not tell may have returned a moment ago.
                 is_synced: report.map_or_else(|| has_been(true, LOST_AFTER), |report| report.is_synced),
                 is_empty: report.is_some_and(|report| report.is_empty),
