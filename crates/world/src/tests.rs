@@ -79,10 +79,10 @@ mod passing {
     /// A replica of a shard without slots follows its former sibling (2961). A coordinator restarts and gets its term again (2920).
     /// A new shard takes a copy just after a zone has failed (3590). A target confirms its keys late (4367).
     /// A seed crashes just after it has met a new host (5598). A spare has just restarted (6932). A replaced primary
-    /// meets another one with its epoch (8170).
+    /// meets another one with its epoch (8170). A shard wants a replica of another one right after a zone has failed (8450).
     #[test]
     fn a_store_finishes_its_growth_after_faults() {
-        for seed in [2920, 2961, 3590, 4367, 5598, 6932, 8170] {
+        for seed in [2920, 2961, 3590, 4367, 5598, 6932, 8170, 8450] {
             assert_eq!(year::zones::play(seed, None, false).0, Ok(()), "seed {seed}");
         }
     }

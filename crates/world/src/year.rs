@@ -230,6 +230,7 @@ impl Year {
             balance: Some(BalanceSettings {
                 replicas: Some(plan.copies() - 1),
                 fewest_shards: Some(1),
+                is_durable: plan.is_durable,
                 ..BalanceSettings::default()
             }),
             announce: Announce { port: PORT, bus_port: PORT, ..Config::default().announce },

@@ -346,7 +346,8 @@ impl Balancer {
         let table = Table::new(&coordinating.planned, &wishes);
         let is_calm = scene.is_whole && table.hindrance().is_none();
         let released = table.released().filter(|_| is_calm).collect();
-        let may_begin = is_calm && at >= coordinating.rests_until && !self.limits.is_paused(now.unix);
+        let rests = at < coordinating.rests_until || (settings.is_durable && coordinating.has_recent_failover(scene));
+        let may_begin = is_calm && !rests && !self.limits.is_paused(now.unix);
         let next = if may_begin { table.next_change() } else { None };
         coordinating.released = released;
         coordinating.failed.take_if(|_| may_begin && next.is_none());

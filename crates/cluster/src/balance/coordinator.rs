@@ -250,6 +250,12 @@ impl CoordinatorState {
         }
     }
 
+    /// Whether a primary that stays has just lost its slots. Its whole zone may have failed, and the other shards must replace their
+    /// lost voters before they can spare a replica.
+    pub(super) fn has_recent_failover(&self, scene: &Scene) -> bool {
+        scene.nodes.iter().any(|known| !known.is_voter() && !known.leaves && self.led_at.contains_key(&known.id))
+    }
+
     /// Updates the state of all nodes for the plan.
     pub(super) fn plan_nodes(&mut self, now: Mono, own: &Own, scene: &Scene, wanted: Measure) {
         self.led_at.extend(scene.nodes.iter().filter(|known| known.is_voter()).map(|known| (known.id, now)));
