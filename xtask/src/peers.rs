@@ -2,9 +2,9 @@
 //!
 //! | manager | packages | place |
 //! | --- | --- | --- |
-//! | apt | Debian's Redis 7.0.15, Tcl, HAProxy, valgrind, Chromium, promtool, systemd-nspawn, Java, Maven | the system |
+//! | apt | Debian's Redis 7.0.15, Tcl, HAProxy, valgrind, Chromium, promtool, systemd-nspawn, Java, Maven, Go | the system |
 //! | debootstrap | a minimal Debian with systemd | `target/peers/debian` |
-//! | micromamba | newer servers, Go, Kubernetes, Helm, SeaweedFS, cargo-deny, nextest, oxlint, actionlint | `target/peers/<environment>` |
+//! | micromamba | newer servers, Kubernetes, Helm, SeaweedFS, cargo-deny, nextest, oxlint, actionlint | `target/peers/<environment>` |
 //! | pip | client libraries, Prometheus' parser, PyYAML, the schemas of Kubernetes, Ruff | `target/peers/py` |
 //! | npm | client libraries, axe-core, the schemas of the Prometheus Operator | `target/peers/node` |
 //! | Maven, Go | the libraries that `examples/` pins | `target/peers/java`, `target/peers/go-modules` |
@@ -52,7 +52,7 @@ const ENVIRONMENTS: &[(&str, Manager, Packages)] = &[
             ("actionlint", "1.7.12"),
             ("cargo-deny", "0.19.0"),
             ("cargo-nextest", "0.9.132"),
-            ("kubernetes-helm", "4.1.3"),
+            ("kubernetes-helm", "4.2.0"),
             ("oxlint", "1.2.0"),
         ],
     ),
@@ -65,17 +65,15 @@ const ENVIRONMENTS: &[(&str, Manager, Packages)] = &[
     // Applications keep old libraries for years.
     ("py-old", Pip, &[("redis", "4.6.0")]),
     ("node-old", Npm, &[("redis", "4.7.1")]),
-    // The libraries need a newer Go than Debian has.
-    ("go", Conda, &[("go-nocgo", "1.26.3")]),
     ("go-modules", Go, &[]),
     ("java", Maven, &[]),
 ];
 const PYTHON: Packages = &[
-    ("redis", "8.1.0"),
+    ("redis", "8.2.1"),
     ("redlock-py", "1.0.8"),
-    ("prometheus-client", "0.26.0"),
-    ("ruff", "0.16.9"),
-    ("PyYAML", "6.0.3"),
+    ("prometheus-client", "0.27.0"),
+    ("ruff", "0.17.9"),
+    ("PyYAML", "6.0.5"),
     // It has the schemas of Kubernetes 1.25 to 1.37.
     ("kubernetes-validate", "1.37.0"),
 ];
@@ -83,24 +81,24 @@ const NODE: Packages = &[
     ("ioredis", "6.2.0"),
     ("@redis/client", "6.4.0"),
     ("redlock", "5.0.0-beta.2"),
-    ("axe-core", "4.14.1"),
+    ("axe-core", "4.14.2"),
     ("@kubernetes-models/prometheus-operator", "6.0.0"),
 ];
 const PYTHON_JOBS: Packages = &[
     ("celery", "5.7.0"),
-    ("Django", "5.2.20"),
+    ("Django", "6.1.4"),
     ("django-redis", "7.0.0"),
     ("dramatiq", "2.2.1"),
-    ("huey", "3.5.5"),
+    ("huey", "3.6.3"),
     ("limits", "5.8.0"),
     ("redis", "8.2.1"),
     ("rq", "3.1.0"),
 ];
 const NODE_JOBS: Packages = &[
     ("@socket.io/redis-adapter", "8.3.0"),
-    ("bullmq", "6.9.0"),
+    ("bullmq", "6.9.14"),
     ("ioredis", "6.2.0"),
-    ("rate-limiter-flexible", "11.7.1"),
+    ("rate-limiter-flexible", "11.10.0"),
     ("socket.io", "4.8.4"),
     ("socket.io-client", "4.8.4"),
 ];
@@ -125,6 +123,7 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("chromedriver", "chromium-driver"),
     ("javac", "default-jdk-headless"),
     ("mvn", "maven"),
+    ("go", "golang-go"),
 ];
 
 /// These files pin the libraries of the examples. A complete environment has a copy.
@@ -196,6 +195,7 @@ fn find_program(name: &str) -> Result<String> {
         "ip" | "systemd-nspawn" | "debootstrap" | "mvn" => return Ok(path.display().to_string()),
         // tclsh has no option that prints its version, but it runs scripts from its standard input.
         "tclsh" => output(Command::new("sh").args(["-c", "echo 'puts [info patchlevel]' | tclsh"]))?,
+        "go" => output(Command::new(&path).arg("version"))?.replace("go", ""),
         "haproxy" => output(Command::new(&path).arg("-v"))?,
         _ => output(Command::new(&path).arg("--version"))?.replace("valgrind-", ""),
     };
@@ -217,11 +217,10 @@ fn first_version(text: &str) -> Option<String> {
 
 /// Prepares the program `go` in the directory of the examples. `crates/interop/src/examples.rs` has the same settings.
 pub(crate) fn go() -> Result<Command> {
-    let peers = workspace::scratch("peers")?;
-    let modules = peers.join("go-modules");
-    let mut go = Command::new(peers.join("go/bin/go"));
+    let modules = workspace::scratch("peers")?.join("go-modules");
+    let mut go = Command::new("go");
     go.env("GOMODCACHE", modules.join("sources")).env("GOCACHE", modules.join("cache"));
-    go.env("GOFLAGS", "-modcacherw -trimpath -buildvcs=false").env("CGO_ENABLED", "0").env_remove("GOROOT");
+    go.env("GOFLAGS", "-modcacherw -trimpath -buildvcs=false").env("CGO_ENABLED", "0");
     go.current_dir(workspace::root().join("examples/go"));
     Ok(go)
 }

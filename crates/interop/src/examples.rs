@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use quorate_stdx::skip_without;
 
-use crate::peers::{conda_program, has_program, installed};
+use crate::peers::{has_program, installed};
 use crate::{Process, Ran, crash, repository};
 
 /// The examples that work with one store.
@@ -75,15 +75,15 @@ fn java_libraries() -> Option<PathBuf> {
 /// # Panics
 /// If it does not compile.
 pub fn go(source: &Path, program: &Path) -> Option<Command> {
-    let mut go = Command::new(conda_program("go", "go")?);
     let modules = installed("go-modules");
     if !modules.join("go.sum").is_file() {
         skip_without("the modules of examples/go");
         return None;
     }
+    let mut go = Command::new("go");
     // With the settings of `cargo xtask peers`, its cache has all libraries compiled.
     go.env("GOMODCACHE", modules.join("sources")).env("GOCACHE", modules.join("cache"));
-    go.env("GOFLAGS", "-modcacherw -trimpath -buildvcs=false").env("CGO_ENABLED", "0").env_remove("GOROOT");
+    go.env("GOFLAGS", "-modcacherw -trimpath -buildvcs=false").env("CGO_ENABLED", "0");
     go.current_dir(repository("examples/go")).args(["build", "-o"]).arg(program).arg(source);
     Ran::of(&mut go).must();
     Some(Command::new(program))

@@ -94,7 +94,7 @@ fn lint_go() -> Result<Tally> {
     if !peers.join("go-modules/go.sum").is_file() {
         return Ok(Tally::skipped("go vet", "not installed (cargo xtask peers)"));
     }
-    let mut gofmt = Command::new(peers.join("go/bin/gofmt"));
+    let mut gofmt = Command::new("gofmt");
     let unformatted = workspace::output(gofmt.arg("-l").arg(workspace::root().join("examples/go")))?;
     print!("{unformatted}");
     let mut tally = Tally::of("gofmt", unformatted.is_empty());
