@@ -8,7 +8,7 @@ jobs:
   files:
     runs-on: ubuntu-24.04
     # A program needs at least the C library with which it was built.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     permissions:
       contents: write
     steps:

@@ -314,7 +314,8 @@ impl Load {
     fn serve_together(&mut self, group: impl Iterator<Item = usize> + Clone) -> Result<()> {
         let mut ring = self.ring.take().context("there is no ring")?;
         let sockets = group.clone().map(|index| self.connections[index].socket());
-        let reads = ring.receive(sockets.zip(self.inbox.chunks_exact_mut(SHARE)));
+        let reads = ring
+            .receive(sockets.zip(self.inbox.as_chunks_mut::<SHARE>().0.iter_mut().map(|share| share.as_mut_slice())));
         let mut writes = Vec::with_capacity(BATCH_OPERATIONS);
         self.outbox.clear();
         for (place, index) in group.enumerate() {

@@ -32,7 +32,9 @@ impl Endpoint {
     pub(super) fn certified(ip: IpAddr, port: u16, authority: &Path) -> Result<Endpoint> {
         let mut trusted = RootCertStore::empty();
         trusted.add(CertificateDer::from_pem_file(authority)?)?;
-        let trust = ClientConfig::builder().with_root_certificates(trusted).with_no_client_auth();
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let trust = builder.with_root_certificates(trusted).with_no_client_auth();
         Ok(Endpoint { ip, port, trust: Some(Arc::new(trust)) })
     }
 

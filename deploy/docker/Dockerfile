@@ -1,7 +1,7 @@
 # syntax=docker/dockerfile:1
 # docker build -f deploy/docker/Dockerfile -t quorate .
 # docker buildx build --platform linux/amd64,linux/arm64 -f deploy/docker/Dockerfile -t REGISTRY/quorate:0.6.0 --push .
-FROM --platform=$BUILDPLATFORM docker.io/library/rust:1.95-bookworm AS build
+FROM --platform=$BUILDPLATFORM docker.io/library/rust:1.100-bookworm AS build
 ARG TARGETARCH
 # The build context lacks the history: --build-arg QUORATE_COMMIT=$(git rev-parse --short=10 HEAD) names the commit for --version.
 ARG QUORATE_COMMIT

@@ -34,6 +34,8 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
+// It has no code. With it, the product reuses the libraries that this tool has compiled.
+use quorate_features as _;
 
 #[derive(Parser)]
 #[command(name = "cargo xtask", about = "Check, test, measure and package Quorate")]

@@ -82,8 +82,8 @@ impl Connection {
         let Reply::Array(items) = self.call(words)? else {
             bail!("{} has no answer to {} yet", self.address, words[0])
         };
-        let line = |pair: &[Reply]| format!("{}:{}\n", text(&pair[0]), text(&pair[1]).replace('\n', " "));
-        Ok(Info::of(&items.chunks_exact(2).map(line).collect::<String>()))
+        let line = |pair: &[Reply; 2]| format!("{}:{}\n", text(&pair[0]), text(&pair[1]).replace('\n', " "));
+        Ok(Info::of(&items.as_chunks::<2>().0.iter().map(line).collect::<String>()))
     }
 
     pub fn has_durable_writes(&mut self) -> Result<bool> {

@@ -33,7 +33,7 @@ impl NodeId {
     pub fn parse(text: &[u8]) -> Option<NodeId> {
         let digits: &[u8; 40] = text.try_into().ok()?;
         let mut bytes = [0; 20];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+        for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
             *byte = digit(pair[0])? << 4 | digit(pair[1])?;
         }
         Some(NodeId::of_bytes(bytes))
@@ -73,7 +73,7 @@ impl NodeId {
 
     pub fn digits(&self) -> [u8; 40] {
         let mut digits = [0; 40];
-        for (pair, byte) in digits.chunks_exact_mut(2).zip(self.bytes()) {
+        for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(self.bytes()) {
             pair[0] = b"0123456789abcdef"[usize::from(byte >> 4)];
             pair[1] = b"0123456789abcdef"[usize::from(byte & 15)];
         }

@@ -153,7 +153,12 @@ impl NodesConf {
                 None => continue,
                 Some(&b"vars") => {
                     remembered = Some(vars(&words[1..]).map_err(at)?);
-                    details = words[1..].chunks_exact(2).find(|pair| pair[0] == b"nodes").map(|pair| (index, pair[1]));
+                    details = words[1..]
+                        .as_chunks::<2>()
+                        .0
+                        .iter()
+                        .find(|pair| pair[0] == b"nodes")
+                        .map(|pair| (index, pair[1]));
                 }
                 Some(_) => {
                     let node = SavedNode::parse_line(line).map_err(at)?;

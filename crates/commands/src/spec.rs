@@ -264,7 +264,7 @@ pub enum Keys {
 }
 
 /// Indices of keys among the arguments.
-pub type Indices = SmallVec<[usize; 8]>;
+pub type Indices = SmallVec<usize, 8>;
 
 impl Keys {
     /// Each argument from `first` on.

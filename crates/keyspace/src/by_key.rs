@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use crate::space::Db;
 
 /// The values of one name. Few names are in use in several databases at once.
-type Values<T> = SmallVec<[(Db, T); 1]>;
+type Values<T> = SmallVec<(Db, T), 1>;
 
 pub(crate) struct ByKey<T>(HashMap<Box<[u8]>, Values<T>>);
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::sync::{AtomicI64, Ordering};
 
@@ -109,8 +109,8 @@ impl Registry {
     }
 
     /// The indices below `len` at which the sum of a list of counts is positive.
-    pub(crate) fn positive(&self, len: usize, pick: impl Fn(&Counters) -> &[Tally]) -> SmallVec<[usize; 4]> {
-        let mut sums: SmallVec<[i64; 16]> = smallvec![0; len];
+    pub(crate) fn positive(&self, len: usize, pick: impl Fn(&Counters) -> &[Tally]) -> SmallVec<usize, 4> {
+        let mut sums: SmallVec<i64, 16> = smallvec::from_elem(0, len);
         for counters in &*self.all.lock() {
             for (sum, tally) in sums.iter_mut().zip(pick(counters)) {
                 *sum += tally.get();

@@ -19,7 +19,7 @@ impl SlotSet {
     #[inline]
     pub fn of_keys<'k>(mut keys: impl Iterator<Item = &'k [u8]>) -> SlotSet {
         let Some(first) = keys.next().map(Slot::of) else { return SlotSet::None };
-        let mut slots: SmallVec<[Slot; 8]> = SmallVec::new();
+        let mut slots: SmallVec<Slot, 8> = SmallVec::new();
         for slot in keys.map(Slot::of) {
             if slot != first || !slots.is_empty() {
                 slots.push(slot);
@@ -40,7 +40,7 @@ impl SlotSet {
         SlotSet::of_slots(self.iter().chain(other.iter()))
     }
 
-    fn from_unordered(mut slots: SmallVec<[Slot; 8]>) -> SlotSet {
+    fn from_unordered(mut slots: SmallVec<Slot, 8>) -> SlotSet {
         slots.sort_unstable();
         slots.dedup();
         match slots[..] {

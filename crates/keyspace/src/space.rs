@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 use parking_lot::RawMutex;
-use parking_lot::lock_api::{RawMutex as _, RawMutexTimed as _};
+use parking_lot::lock_api::{GuardNoSend, RawMutex as _, RawMutexTimed as _};
 use quorate_stdx::UnixMs;
 use quorate_values::dict::{hash_bytes, prefetch};
 
@@ -262,13 +262,13 @@ impl Keyspace {
     /// Locks a slot. Returns false if it had to wait and `gives_up` returned true.
     #[inline]
     fn lock_unless(&self, slot: Slot, gives_up: &impl Fn() -> bool) -> bool {
-        self.cells[slot.index()].lock.try_lock() || self.lock_slowly(slot, gives_up)
+        self.cells[slot.index()].lock.try_lock().is_some() || self.lock_slowly(slot, gives_up)
     }
 
     #[cold]
     fn lock_slowly(&self, slot: Slot, gives_up: &impl Fn() -> bool) -> bool {
         while !gives_up() {
-            if self.cells[slot.index()].lock.try_lock_for(GIVE_UP_CHECK) {
+            if self.cells[slot.index()].lock.try_lock_for(GIVE_UP_CHECK).is_some() {
                 return true;
             }
         }
@@ -283,8 +283,8 @@ impl Keyspace {
     /// The calling thread holds the slot's lock.
     #[inline]
     pub(crate) unsafe fn unlock(&self, slot: Slot) {
-        // SAFETY: the caller vouches for it.
-        unsafe { self.cells[slot.index()].lock.unlock() }
+        // SAFETY: the caller vouches for it, and the guard of this mutex has no state.
+        unsafe { self.cells[slot.index()].lock.unlock(GuardNoSend::new()) }
     }
 
     /// # Safety
@@ -768,7 +768,7 @@ impl<'a> Hold<'a> {
     /// Locks a slot if it is free; never waits.
     #[inline]
     fn try_on(space: &'a Keyspace, slot: Slot) -> Option<Hold<'a>> {
-        space.cells[slot.index()].lock.try_lock().then(|| Hold { space, slot })
+        space.cells[slot.index()].lock.try_lock().map(|_| Hold { space, slot })
     }
 }
 
@@ -830,8 +830,8 @@ mod tests {
         for db in 0..3 {
             member.prefetch_keys(&[&b"a"[..], b"b", b"absent"].map(|key| Place::of(Db(db), key)));
         }
-        assert!(!space.cells[held.index()].lock.try_lock());
-        assert!(space.cells[free.index()].lock.try_lock());
+        assert!(space.cells[held.index()].lock.try_lock().is_none());
+        assert!(space.cells[free.index()].lock.try_lock().is_some());
         // SAFETY: both were locked above.
         unsafe {
             space.unlock(held);

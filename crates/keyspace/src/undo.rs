@@ -23,7 +23,7 @@ use crate::space::Db;
 pub type Inverse = Box<dyn FnOnce(&mut Entry) + Send>;
 
 /// The old entries of one key name, per database; `None` if the key did not exist.
-type Before = SmallVec<[(Db, Option<Entry>); 1]>;
+type Before = SmallVec<(Db, Option<Entry>), 1>;
 
 /// A change of the number of keys in a slot.
 pub(crate) struct Resize {
@@ -43,7 +43,7 @@ pub struct Undo {
     /// Changed keys that clients watch.
     pub(crate) watched: RefCell<Vec<(Db, Box<[u8]>)>>,
     /// Each key that was created (1) or removed (-1). A slot that has lost its last key counts as occupied until the undo ends.
-    pub(crate) resized: SmallVec<[Resize; 2]>,
+    pub(crate) resized: SmallVec<Resize, 2>,
     /// The changes are being undone, so nothing is saved.
     pub(crate) is_reverting: bool,
     weight: usize,

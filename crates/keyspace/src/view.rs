@@ -121,7 +121,7 @@ pub struct KeyView<'a> {
 #[derive(Default)]
 struct Rare {
     notices: Vec<Notice>,
-    ready: SmallVec<[(Db, Box<[u8]>); 1]>,
+    ready: SmallVec<(Db, Box<[u8]>), 1>,
     /// Large values that were removed; they are freed after the slots are unlocked.
     garbage: Vec<Entry>,
     undo: Option<Undo>,

@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
+use quorate_server::os::allocator;
 use quorate_server::persist::aof;
 use quorate_server::program::options::Options;
 use quorate_server::{REDIS_VERSION, VERSION};
@@ -197,8 +198,9 @@ fn version() -> String {
 /// so ours come last.
 fn version_as(name: &str) -> String {
     format!(
-        "{name} server v={REDIS_VERSION} sha=00000000:0 malloc=jemalloc-5.3.1 bits={} build=0000000000000000 \
+        "{name} server v={REDIS_VERSION} sha=00000000:0 malloc={} bits={} build=0000000000000000 \
          quorate={VERSION} commit={COMMIT}",
+        allocator::NAME,
         usize::BITS
     )
 }

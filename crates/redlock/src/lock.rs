@@ -346,9 +346,8 @@ impl Lock {
     /// Whether the planted bug prevents the raising of counters.
     fn is_forgetful(&self) -> bool {
         #[cfg(test)]
-        if self.terms.planted == Some(crate::sim::Planted::ForgetsToRaise) {
-            return true;
-        }
+        return self.terms.planted == Some(crate::sim::Planted::ForgetsToRaise);
+        #[cfg(not(test))]
         false
     }
 

@@ -15,7 +15,7 @@ pub struct Requests<'a> {
 /// A request with at least one word.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Request<'r> {
-    pub words: SmallVec<[&'r [u8]; 8]>,
+    pub words: SmallVec<&'r [u8], 8>,
     /// Its bytes, behind those of the empty lines and arrays that precede it.
     pub bytes: &'r [u8],
 }

@@ -118,22 +118,23 @@ fn raise_or_return(on_error: OnError) -> Results {
     }
 }
 
-type Argv<'a> = SmallVec<[&'a [u8]; 16]>;
+type Argv<'a> = SmallVec<&'a [u8], 16>;
 
 /// The words of a command. `numbers` gets the text of those that are numbers.
-fn arguments<'f: 'n, 'n>(frame: &mut Frame<'f>, numbers: &'n mut SmallVec<[u8; 64]>) -> Result<Argv<'n>, &'static str> {
+fn arguments<'f: 'n, 'n>(frame: &mut Frame<'f>, numbers: &'n mut SmallVec<u8, 64>) -> Result<Argv<'n>, &'static str> {
     let count = frame.arguments();
     if count == 0 {
         return Err("ERR Please specify at least one argument for this redis lib call");
     }
     let mut argv = Argv::with_capacity(count as usize);
-    let mut places: SmallVec<[(usize, usize, usize); 8]> = SmallVec::new();
+    let mut places: SmallVec<(usize, usize, usize), 8> = SmallVec::new();
     for index in 1..=count {
         match frame.kind(index) {
             Kind::String => argv.push(frame.arg_bytes(index).unwrap_or_default()),
             Kind::Number => {
                 let start = numbers.len();
-                numbers.extend_from_slice(DoubleText::shortest(frame.number(index).unwrap_or_default()).as_bytes());
+                numbers
+                    .extend_from_slice_copy(DoubleText::shortest(frame.number(index).unwrap_or_default()).as_bytes());
                 places.push((argv.len(), start, numbers.len()));
                 argv.push(b"");
             }

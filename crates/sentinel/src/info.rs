@@ -348,7 +348,7 @@ mod tests {
         ) {
             let mut text = Vec::new();
             for (name, value) in lines {
-                text.extend(name.bytes().chain([b':']).chain(value).chain([b'\n']));
+                text.extend(name.bytes().chain(*b":").chain(value).chain(*b"\n"));
             }
             let _ = parse(&text);
         }

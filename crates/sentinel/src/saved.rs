@@ -271,7 +271,7 @@ pub fn set_watch(watch: &mut Watch, directive: &str, value: impl AsRef<[u8]>) ->
         "webhook" => {
             let rest = value.strip_prefix("http://").or_else(|| value.strip_prefix("https://"));
             let is_url = rest.is_some_and(|rest| !rest.is_empty() && !rest.contains(' '));
-            watch.webhook = Some(value.to_owned()).filter(|_| is_url);
+            watch.webhook = is_url.then(|| value.to_owned());
             if !is_url && !value.is_empty() {
                 return Err(NotSet::Invalid);
             }

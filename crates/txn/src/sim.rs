@@ -201,7 +201,7 @@ impl World {
                 }
             }
             Action::Respond(caller, response) => {
-                let response = Some(response).filter(|_| !self.is_lost());
+                let response = (!self.is_lost()).then_some(response);
                 self.later(MS, Event::Response(caller, response));
             }
             Action::Logged(len, _) => self.later(3 * MS, Event::Replicate(peer, len)),
@@ -239,7 +239,7 @@ impl World {
         let mut is_over = false;
         let slot = self.history.first_slot(request);
         self.with(peer, |Process { node, participant, .. }| {
-            let slots = Some([slot].into()).filter(|_| !ticket.0.is_multiple_of(3));
+            let slots = (!ticket.0.is_multiple_of(3)).then(|| [slot].into());
             is_over = node.write(request, slot, slots.is_none());
             participant.on_resumed(ticket);
             if !is_over {

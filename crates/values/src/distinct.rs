@@ -1,6 +1,6 @@
 //! Finds repeated members or fields in a collection from a file or a client.
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::dict::hash_bytes;
 use crate::listpack::{Corrupt, Item};
@@ -12,12 +12,12 @@ const FEW: usize = 12;
 pub(crate) fn check<'a>(names: impl Iterator<Item = Item<'a>>, len: usize) -> Result<(), Corrupt> {
     let mut names = names.map(Item::canonical);
     let repeated = if len <= FEW {
-        let names: SmallVec<[Item<'a>; FEW]> = names.collect();
+        let names: SmallVec<Item<'a>, FEW> = names.collect();
         (1..names.len()).find(|&index| names[..index].contains(&names[index]))
     } else {
         let mut seen = Vec::with_capacity(len);
         // Open addressing. A cell has the number of a name, counted from 1. So many are empty that few names are compared.
-        let mut cells: SmallVec<[u32; 512]> = smallvec![0; (3 * len).next_power_of_two()];
+        let mut cells: SmallVec<u32, 512> = smallvec::from_elem(0, (3 * len).next_power_of_two());
         let mask = cells.len() - 1;
         let cells = &mut cells[..];
         names.position(|name| {

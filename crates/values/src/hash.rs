@@ -558,7 +558,7 @@ mod tests {
             let mut hash = Hash::new();
             hash.reserve_for(&texts, &limits);
             let reserved = hash.heap_bytes();
-            for pair in texts.chunks_exact(2) {
+            for pair in texts.as_chunks::<2>().0 {
                 assert!(hash.insert(pair[0], pair[1], &limits));
             }
             let Form::Listpack(pack) = hash.view() else { panic!("it is small") };

@@ -121,7 +121,7 @@ fn known_elements(bytes: &[u8], elements: &[&[u8]]) -> u64 {
         let (register, value) = register_of(element);
         (register << 16 | index << 8) as u32 | u32::from(value)
     };
-    let mut sorted: SmallVec<[u32; 64]> = elements.iter().enumerate().map(pack).collect();
+    let mut sorted: SmallVec<u32, 64> = elements.iter().enumerate().map(pack).collect();
     sorted.sort_unstable();
     let mut from = Cursor::START;
     let mut known = 0;
@@ -513,10 +513,9 @@ fn murmur64(bytes: &[u8]) -> u64 {
     const SEED: u64 = 0xadc8_3b19;
     const M: u64 = 0xc6a4_a793_5bd1_e995;
     let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(M);
-    let words = bytes.chunks_exact(8);
-    let rest = words.remainder();
+    let (words, rest) = bytes.as_chunks::<8>();
     for word in words {
-        let word = word.try_into().map_or(0, u64::from_le_bytes).wrapping_mul(M);
+        let word = u64::from_le_bytes(*word).wrapping_mul(M);
         hash = (hash ^ (word ^ word >> 47).wrapping_mul(M)).wrapping_mul(M);
     }
     if !rest.is_empty() {

@@ -363,7 +363,7 @@ impl Listpack {
     /// Adds elements at the end, and makes room for more. It is meant for listpacks that are appended to again and
     /// again.
     pub fn extend<'a>(&mut self, items: impl Iterator<Item = Item<'a>>) {
-        let items: SmallVec<[Item<'a>; 16]> = items.map(Item::canonical).collect();
+        let items: SmallVec<Item<'a>, 16> = items.map(Item::canonical).collect();
         self.append_stored(items.iter().copied(), Growth::Steady);
     }
 

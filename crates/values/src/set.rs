@@ -119,8 +119,8 @@ impl Set {
 
     /// A set of these members. A member that comes twice is an error.
     pub fn from_members<M: AsRef<[u8]>>(members: impl IntoIterator<Item = M>, limits: &Limits) -> Result<Set, Corrupt> {
-        let texts: SmallVec<[M; 16]> = members.into_iter().collect();
-        let members: SmallVec<[Item<'_>; 16]> = texts.iter().map(|text| Item::Bytes(text.as_ref())).collect();
+        let texts: SmallVec<M, 16> = members.into_iter().collect();
+        let members: SmallVec<Item<'_>, 16> = texts.iter().map(|text| Item::Bytes(text.as_ref())).collect();
         distinct::check(members.iter().copied(), members.len())?;
         Ok(Set::from_distinct(&members, limits))
     }
@@ -293,7 +293,7 @@ impl Set {
         }
         let member = self.random(rng)?;
         let seen = look(member);
-        let member: SmallVec<[u8; 64]> = SmallVec::from_slice(member.text(&mut itoa::Buffer::new()));
+        let member: SmallVec<u8, 64> = SmallVec::from(member.text(&mut itoa::Buffer::new()));
         self.remove(&member);
         Some(seen)
     }

@@ -116,8 +116,8 @@ fn half_of_the_voters_retire_none() {
     world.fault_now(Fault::Partition(BTreeSet::from([0, 1, 2])));
     world.pass(Duration::from_secs(2)).unwrap();
     let absent = world.id(3);
-    for host in 0..3 {
-        let machine = world.machines[host].as_mut().unwrap();
+    for machine in &mut world.machines[..3] {
+        let machine = machine.as_mut().unwrap();
         machine.config.seeds = 1;
         machine.config.replicas = 0;
         machine.joining = crate::membership::joining::Joining::dismissed();

@@ -136,7 +136,7 @@ struct Query<'a> {
     descending: bool,
     offset: i64,
     count: i64,
-    gets: SmallVec<[Pattern<'a>; 4]>,
+    gets: SmallVec<Pattern<'a>, 4>,
     /// Index of STORE's key among the arguments.
     store_at: Option<usize>,
 }

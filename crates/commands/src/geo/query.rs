@@ -76,7 +76,7 @@ fn vertices(args: Args<'_>, at: usize) -> Outcome<Vec<Point>> {
     const FEW: CommandError = CommandError::text("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
     let count = args.int(at).ok().and_then(|count| i32::try_from(count).ok()).ok_or(COUNT)?;
     let places = args.from(at + 1).get(..2 * count.max(0) as usize).filter(|_| count >= 3).ok_or(FEW)?;
-    places.chunks_exact(2).map(|pair| place(pair[0], pair[1])).collect()
+    places.as_chunks::<2>().0.iter().map(|pair| place(pair[0], pair[1])).collect()
 }
 
 /// The position of a member. Without a key nothing can be found, so the position doesn't matter.

@@ -51,12 +51,12 @@ fn geoadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     }
     // From here on the command is a ZADD, and replicas get it as such.
     let mut scores = Vec::with_capacity(places.len() / 3);
-    for triple in places.chunks_exact(3) {
+    for triple in places.as_chunks::<3>().0 {
         scores.push(place(triple[0], triple[1])?.cell().to_string());
     }
     let mut words: Vec<&[u8]> = vec![b"ZADD"];
     words.extend_from_slice(&args.words()[1..first]);
-    for (score, triple) in scores.iter().zip(places.chunks_exact(3)) {
+    for (score, triple) in scores.iter().zip(places.as_chunks::<3>().0) {
         words.extend([score.as_bytes(), triple[2]]);
     }
     sorted_set::write::zadd(cx, Args::new(&words))?;

@@ -163,7 +163,7 @@ fn hsetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         condition.replace(present).is_none_or(|before| before == present).then_some(1)
     })?;
     let until = point(cx, wish, "hsetex")?;
-    let names: Vec<&[u8]> = pairs.chunks_exact(2).map(|pair| pair[0]).collect();
+    let names: Vec<&[u8]> = pairs.as_chunks::<2>().0.iter().map(|pair| pair[0]).collect();
     let hash = as_hash(cx.keys.peek(cx.db, key))?;
     let has = |name: &&[u8]| hash.is_some_and(|hash| hash.contains(name));
     let allowed = of_key.is_none_or(|present| hash.is_some() == present)
@@ -174,7 +174,7 @@ fn hsetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let keeps = wish == Wish::Word;
     cx.with_hash_or_new(key, &names, |hash, limits| {
-        for pair in pairs.chunks_exact(2) {
+        for pair in pairs.as_chunks::<2>().0 {
             if keeps {
                 hash.set_value(pair[0], pair[1], limits);
             } else {

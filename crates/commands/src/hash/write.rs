@@ -54,7 +54,7 @@ fn set_fields(cx: &mut Exec<'_, '_>, args: Args<'_>, name: &str) -> Outcome<usiz
         return Err(CommandError::Arity(name.to_owned()));
     }
     let key = args.at(1);
-    let pairs = args.from(2).chunks_exact(2);
+    let pairs = args.from(2).as_chunks::<2>().0.iter();
     let count = pairs.len();
     let added = cx.with_hash_or_new(key, args.from(2).iter().step_by(2), |hash, limits| {
         if count > 1 {

@@ -143,7 +143,7 @@ pub(crate) fn zadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     }
     options.check(pairs.len())?;
     // Parses all scores first, so that an error changes nothing.
-    let mut scores = SmallVec::<[f64; 8]>::new();
+    let mut scores = SmallVec::<f64, 8>::new();
     for [text, _] in pairs {
         scores.push(score(text)?);
     }

@@ -182,7 +182,7 @@ impl Options {
             return cx.effects.keep_local();
         }
         let threshold;
-        let mut words: SmallVec<[&[u8]; 16]> = SmallVec::from_slice(args.words());
+        let mut words: SmallVec<&[u8], 16> = SmallVec::from(args.words());
         if let Some((at, id)) = id {
             words[at] = id;
         }
@@ -190,7 +190,7 @@ impl Options {
             if let Some((at, _)) = id {
                 let mark = self.mark_at.map_or(0..0, |MarkAt { at, words }| at..at + words);
                 words.drain(2..at);
-                words.insert_from_slice(2, &args.words()[mark]);
+                words.insert_from_slice_copy(2, &args.words()[mark]);
                 cx.propagate(&words);
             }
             return removal.propagate(cx, args.at(1));

@@ -64,7 +64,7 @@ fn content_id(pairs: &[&[u8]]) -> [u8; 16] {
     // For the low and the high half of the pairs' hashes: their sum, and their XOR.
     let mut sums = [0u64; 2];
     let mut xors = [0u64; 2];
-    for pair in pairs.chunks_exact(2) {
+    for pair in pairs.as_chunks::<2>().0 {
         let mut hasher = Xxh3::new();
         for part in [pair[0], &(pair[0].len() as u64).to_le_bytes(), pair[1]] {
             hasher.update(part);

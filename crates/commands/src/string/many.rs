@@ -101,7 +101,7 @@ fn msetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         cx.reply.int(0);
         return Ok(());
     }
-    for pair in pairs.chunks_exact(2) {
+    for pair in pairs.as_chunks::<2>().0 {
         set::store(cx, pair[0], pair[1], options.lifetime);
         // Other servers don't know MSETEX.
         if options.lifetime == Lifetime::Keep {
@@ -117,7 +117,7 @@ fn msetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn msetnx(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     pairs(args, "msetnx")?;
-    let are_free = args.from(1).chunks_exact(2).all(|pair| cx.keys.find(cx.db, pair[0]).is_none());
+    let are_free = args.from(1).as_chunks::<2>().0.iter().all(|pair| cx.keys.find(cx.db, pair[0]).is_none());
     if are_free {
         store(cx, args);
     }
@@ -130,7 +130,7 @@ fn pairs(args: Args<'_>, name: &str) -> Outcome {
 }
 
 fn store(cx: &mut Exec<'_, '_>, args: Args<'_>) {
-    for pair in args.from(1).chunks_exact(2) {
+    for pair in args.from(1).as_chunks::<2>().0 {
         cx.keys.set_str(cx.db, pair[0], pair[1], None);
         cx.notify(Class::STRING, "set", pair[0]);
     }

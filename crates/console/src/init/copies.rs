@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn the_longer_log_of_a_deposed_primary_loses_although_it_has_voted_since() {
         let place = tempfile::tempdir().unwrap();
-        let [shard, old, new] = [b'a', b'b', b'c'].map(|digit| ReplId::parse(&[digit; 40]).unwrap());
+        let [shard, old, new] = b"abc".map(|digit| ReplId::parse(&[digit; 40]).unwrap());
         let copy = |member: &str, branch: ReplId, number: u64, writes: usize| {
             let mut lineage = Lineage::of_file(None, Some((shard, Offset(10))), true);
             lineage.begin(branch, Offset(10));

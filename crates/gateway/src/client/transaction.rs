@@ -32,13 +32,13 @@ pub struct Queued<C> {
     pub command: C,
     /// All its words, in one allocation.
     text: Box<[u8]>,
-    lengths: SmallVec<[usize; 4]>,
+    lengths: SmallVec<usize, 4>,
 }
 
 impl<C> Queued<C> {
     /// Its arguments, beginning with its name.
     #[inline]
-    pub fn words(&self) -> SmallVec<[&[u8]; 8]> {
+    pub fn words(&self) -> SmallVec<&[u8], 8> {
         let mut words = SmallVec::with_capacity(self.lengths.len());
         let mut rest = &*self.text;
         for &length in &self.lengths {

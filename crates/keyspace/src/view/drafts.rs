@@ -49,7 +49,7 @@ impl Drafts {
 pub(crate) struct Draft {
     pub(crate) undo: Undo,
     /// As [`Drafts::added`].
-    added: SmallVec<[(Db, i64); 1]>,
+    added: SmallVec<(Db, i64), 1>,
     bytes: usize,
 }
 

@@ -87,7 +87,7 @@ impl KeyView<'_> {
 
     /// Takes the keys from which waiting clients may be served.
     #[inline]
-    pub fn take_ready(&mut self) -> SmallVec<[(Db, Box<[u8]>); 1]> {
+    pub fn take_ready(&mut self) -> SmallVec<(Db, Box<[u8]>), 1> {
         self.rare.as_mut().map(|rare| std::mem::take(&mut rare.ready)).unwrap_or_default()
     }
 }

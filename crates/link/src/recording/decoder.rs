@@ -173,7 +173,7 @@ impl Decoder {
             }
         } else if spans_slots && matches!(spec.keys, [(Keys::Span { step: 2, .. }, _)]) {
             // The arguments are pairs of a key and a value, as those of MSET.
-            for pair in words[1..].chunks_exact(2) {
+            for pair in words[1..].as_chunks::<2>().0 {
                 let (op, _) = write(db, &[b"SET", pair[0], pair[1]]);
                 self.ops.push_back(op);
             }

@@ -93,7 +93,8 @@ fn commands(node: &mut Connection, target: &dyn Target, before: &Calls) -> Found
 
 fn directives(node: &mut Connection, target: &dyn Target) -> Found {
     let all = list(node, &["CONFIG", "GET", "*"])?;
-    let sorted: BTreeMap<String, &[u8]> = all.chunks_exact(2).map(|pair| (text(&pair[0]), pair[1].bytes())).collect();
+    let sorted: BTreeMap<String, &[u8]> =
+        all.as_chunks::<2>().0.iter().map(|pair| (text(&pair[0]), pair[1].bytes())).collect();
     // Values are never shown, because some are passwords.
     let finding = |(name, value): (String, &[u8])| match target.check_directive(&name, value) {
         Ok(remark) => Some((Severity::Note, format!("'{name}' {}", remark?))),

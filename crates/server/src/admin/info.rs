@@ -60,7 +60,7 @@ struct Subject<'a> {
     config: Guard<Arc<Config>>,
     now: Mono,
     /// The statistics of all threads that answer clients.
-    threads: SmallVec<[&'a Statistics; 8]>,
+    threads: SmallVec<&'a Statistics, 8>,
 }
 
 impl<'a> Subject<'a> {

@@ -152,7 +152,7 @@ fn exec(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn keys_of(queue: &[Queued]) -> SmallVec<[&[u8]; 8]> {
+fn keys_of(queue: &[Queued]) -> SmallVec<&[u8], 8> {
     let mut keys = SmallVec::new();
     for queued in queue {
         let words = queued.words();

@@ -316,7 +316,7 @@ impl Connection {
                     break;
                 }
             };
-            let words: SmallVec<[&[u8]; 8]> = self.parser.arguments(&input[used..]).collect();
+            let words: SmallVec<&[u8], 8> = self.parser.arguments(&input[used..]).collect();
             let asked = Asked {
                 server,
                 stats,

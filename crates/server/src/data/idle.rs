@@ -47,7 +47,7 @@ impl IdleBackoff {
             _ => None,
         };
         // An error means that the threads are already idle.
-        let _ = self.state.fetch_update(Ordering::SeqCst, Ordering::SeqCst, calmer);
+        let _ = self.state.try_update(Ordering::SeqCst, Ordering::SeqCst, calmer);
     }
 
     /// Whether nothing has changed for two rounds.

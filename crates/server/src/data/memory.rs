@@ -252,6 +252,18 @@ impl Counters {
         let freed = thread::deallocatedp::read().ok()?;
         Some(Counters { allocated, freed })
     }
+
+    #[inline]
+    fn allocated(self) -> u64 {
+        // SAFETY: the counters stay on their thread, and no destructor of a thread-local value reads them.
+        unsafe { self.allocated.get() }
+    }
+
+    #[inline]
+    fn freed(self) -> u64 {
+        // SAFETY: as above.
+        unsafe { self.freed.get() }
+    }
 }
 
 impl Meter {
@@ -266,13 +278,13 @@ impl Meter {
     #[inline]
     fn net(&self) -> i64 {
         let spare = quorate_values::dict::spare_bytes_added() as i64;
-        let Some(Counters { allocated, freed }) = self.counters else { return 0 };
-        allocated.get().wrapping_sub(freed.get()) as i64 - spare
+        let Some(counters) = self.counters else { return 0 };
+        counters.allocated().wrapping_sub(counters.freed()) as i64 - spare
     }
 
     /// Bytes that the thread has freed since it started.
     pub fn freed(&self) -> u64 {
-        self.counters.map_or(0, |counters| counters.freed.get())
+        self.counters.map_or(0, Counters::freed)
     }
 
     /// Reports all changes, however small. Otherwise a sample taken now would count them twice.

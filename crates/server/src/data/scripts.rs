@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RecursiveRwLock};
 use quorate_commands::CommandError;
 use quorate_keyspace::Exclusive;
 use quorate_scripting::{
@@ -71,7 +71,7 @@ pub struct Scripts {
     epoch: AtomicU64,
     runs: Mutex<Vec<Arc<Run>>>,
     /// Number of scripts that have run for longer than `busy-reply-threshold`.
-    busy: Arc<RwLock<usize>>,
+    busy: Arc<RecursiveRwLock<usize>>,
     /// Whether `busy` is above 0, for a cheap check.
     any_busy: AtomicBool,
 }
@@ -159,7 +159,7 @@ impl Scripts {
         for run in &*self.runs.lock() {
             let ended = |state| (state != State::IDLE).then_some(State::ENDED);
             // A thread that runs no script stays idle.
-            let _ = run.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, ended);
+            let _ = run.state.try_update(Ordering::AcqRel, Ordering::Acquire, ended);
         }
     }
 

@@ -7,6 +7,9 @@ use std::sync::LazyLock;
 use quorate_values::{dict, growth_class, size_class};
 use tikv_jemalloc_ctl::{arenas, epoch, raw, stats};
 
+/// The allocator and its version, as INFO and `--version` name them.
+pub const NAME: &str = "jemalloc-5.4.0";
+
 /// The allocator of the program.
 ///
 /// `.cargo/config.toml` gives jemalloc size classes of 24, 40 and 56 bytes, because a small value wastes up to 15 bytes
@@ -245,6 +248,12 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn the_name_has_the_version_of_the_linked_library() {
+        let linked = format!("jemalloc-{}", tikv_jemalloc_ctl::version::read().unwrap());
+        assert!(linked.starts_with(&format!("{NAME}-")), "{linked}");
     }
 
     #[test]

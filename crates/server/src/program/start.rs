@@ -354,7 +354,7 @@ fn withdraw_proof(server: &Server) -> Result<(), String> {
 
 /// Removes the remains of interrupted writes to the configuration file and to the ACL file.
 pub(crate) fn clean_texts(options: &Options, config: &Config) {
-    let users = Some(config.security.acl_file.as_path()).filter(|_| users::have_file(config));
+    let users = users::have_file(config).then_some(config.security.acl_file.as_path());
     for path in [options.file.as_deref(), users].into_iter().flatten() {
         persist::leftovers::clean_beside(path);
     }

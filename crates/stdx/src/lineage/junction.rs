@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn a_junction_reaches_over_restarts_and_failovers_but_over_no_gap() {
-        let [a, b, c, own] = [b'a', b'b', b'c', b'e'].map(id);
+        let [a, b, c, own] = b"abce".map(id);
         let primary = lineage(&[(a, 0, 60), (b, 60, 80), (c, 80, 99)]);
         for (ours, expected) in [
             (lineage(&[(a, 0, 50), (own, 50, 50)]), Some(50)),

@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn a_term_outlasts_a_restart_but_no_write_of_another_branch() {
-        let [shard, branch, restarted] = [b'a', b'b', b'c'].map(|digit| ReplId::parse(&[digit; 40]).unwrap());
+        let [shard, branch, restarted] = b"abc".map(|digit| ReplId::parse(&[digit; 40]).unwrap());
         let record = TermRecord { term: Term { shard, number: 7 }, branch };
         assert_eq!(TermRecord::parse(record.to_string().as_bytes()), Some(record));
         let mut lineage = Lineage::inferred(branch, None, Offset(10));

@@ -188,7 +188,8 @@ pub(super) fn with_entry(pairs: &[&[u8]], room: usize) -> Listpack {
 /// Adds an entry at the end. `head` is the node's head before that.
 pub(super) fn append(pack: &mut Listpack, head: &Head, base: StreamId, id: StreamId, pairs: &[&[u8]]) {
     let mut names = head.names;
-    let same = head.fields == pairs.len() / 2 && pairs.chunks_exact(2).all(|pair| take(pack, &mut names).is(pair[0]));
+    let same = head.fields == pairs.len() / 2
+        && pairs.as_chunks::<2>().0.iter().all(|pair| take(pack, &mut names).is(pair[0]));
     let id = [id.ms.wrapping_sub(base.ms) as i64, id.seq.wrapping_sub(base.seq) as i64];
     if same && let &[_, value] = pairs {
         // Most entries have one field. Code for a known length writes the same elements as below in a quarter fewer

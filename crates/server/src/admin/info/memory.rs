@@ -8,7 +8,7 @@ use super::{Lines, Subject};
 use crate::control::cluster::state::Node;
 use crate::control::server::Server;
 use crate::data::memory::{Survey, evict};
-use crate::os::allocator::Allocator;
+use crate::os::allocator::{self, Allocator};
 use crate::os::process;
 
 pub(super) fn memory(lines: &mut Lines, subject: &Subject<'_>) {
@@ -52,7 +52,7 @@ pub(super) fn memory(lines: &mut Lines, subject: &Subject<'_>) {
     let of_links = |node: &Node| node.links.waiting.lock().values().map(|waiting| waiting.allocated).sum::<usize>();
     lines.field("mem_cluster_links", server.node().map_or(0, of_links));
     lines.field("mem_aof_buffer", server.aof.figures(server).buffered);
-    lines.word("mem_allocator", "jemalloc-5.3.1");
+    lines.word("mem_allocator", allocator::NAME);
     // A table grows one small part at a time, so there is never a second one.
     lines.field("mem_overhead_db_hashtable_rehashing", 0);
     lines.field("active_defrag_running", server.defrag.running.load(Ordering::Relaxed));

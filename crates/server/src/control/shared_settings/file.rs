@@ -70,7 +70,9 @@ impl Stored {
         let mut settings =
             SharedSettings::parse(&text).map_err(|line| format!("Line {line} of {FILE} is invalid. {remedy}"))?;
         let mut notes = Vec::new();
-        if let Some(own) = Some(&sources).filter(|_| !settings.is_empty()).and_then(|sources| Own::read(sources)) {
+        if !settings.is_empty()
+            && let Some(own) = Own::read(&sources)
+        {
             for (Setting { subject, value, .. }, before) in Vec::from_iter(settings.iter().cloned()) {
                 let effect = settings.on_start(&subject, own.value(&subject));
                 if before.is_in_force() && effect == Some(Effect::Overridden) {

@@ -83,8 +83,7 @@ impl Runners {
         let instant = work.timing.instant.clone().unwrap_or_default();
         let task = Task { request, job: Arc::clone(&work.job), may_batch: work.may_batch, instant, map, answers };
         let _ = self.task_sender.send(task);
-        let has_thread =
-            self.idle.fetch_update(Ordering::AcqRel, Ordering::Acquire, |idle| idle.checked_sub(1)).is_ok();
+        let has_thread = self.idle.try_update(Ordering::AcqRel, Ordering::Acquire, |idle| idle.checked_sub(1)).is_ok();
         if !has_thread && self.threads < RUNNERS {
             let data = Arc::clone(data);
             let tasks = self.task_receiver.clone();

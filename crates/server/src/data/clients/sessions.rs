@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use parking_lot::{ArcRwLockReadGuard, RawRwLock, RwLock, RwLockWriteGuard};
+use parking_lot::{ArcRwLockReadGuard, RawRwLockRecursive, RecursiveRwLock, RecursiveRwLockWriteGuard};
 use quorate_keyspace::{Exclusive, Locker, Member};
 
 use crate::data::clients::client::{Client, ClientId, Session};
@@ -122,10 +122,10 @@ impl<'a> SessionMut<'a> {
     pub unsafe fn everyone<'s, 'b>(
         &'s mut self,
         exclusive: &'s mut Exclusive<'b>,
-        busy: &'s RwLock<usize>,
+        busy: &'s RecursiveRwLock<usize>,
     ) -> Everyone<'s, 'b> {
         // With exclusive access, only a script of this thread can be busy.
-        let is_busy = *busy.read_recursive() > 0;
+        let is_busy = *busy.read() > 0;
         let guard = if is_busy { Some(busy.write()) } else { None };
         Everyone { exclusive, own: Some(Loan::of(self.reborrow())), _busy: guard }
     }
@@ -162,7 +162,7 @@ pub struct Everyone<'a, 'b> {
     /// The session of the client whose command asks.
     own: Option<Loan<'a>>,
     /// Excludes each [`StillBusy`].
-    _busy: Option<RwLockWriteGuard<'a, usize>>,
+    _busy: Option<RecursiveRwLockWriteGuard<'a, usize>>,
 }
 
 impl<'b> Everyone<'_, 'b> {
@@ -224,15 +224,15 @@ impl Neighbours<'_> {
 
 /// Proof that a script is busy. The script's end waits until it is dropped.
 pub struct StillBusy {
-    _busy: ArcRwLockReadGuard<RawRwLock, usize>,
+    _busy: ArcRwLockReadGuard<RawRwLockRecursive, usize>,
 }
 
 impl StillBusy {
     /// # Safety
     /// `busy` is the number of this server's busy scripts. The thread of each one is active or has exclusive access.
-    pub unsafe fn of(busy: &Arc<RwLock<usize>>) -> Option<StillBusy> {
-        // Don't queue behind a waiting writer: the thread of the busy script also serves its clients this way.
-        let busy = busy.read_arc_recursive();
+    pub unsafe fn of(busy: &Arc<RecursiveRwLock<usize>>) -> Option<StillBusy> {
+        // This lock doesn't queue readers behind a waiting writer: the thread of the busy script also serves its clients this way.
+        let busy = busy.read_arc();
         (*busy > 0).then(|| StillBusy { _busy: busy })
     }
 }

@@ -78,7 +78,7 @@ impl SharedOutput {
     /// # Errors
     /// As [`io::Write::write`].
     pub fn write_to(&mut self, socket: &Socket) -> io::Result<usize> {
-        let mut slices = SmallVec::<[IoSlice<'_>; PIECES_AT_ONCE]>::new();
+        let mut slices = SmallVec::<IoSlice<'_>, PIECES_AT_ONCE>::new();
         for piece in self.pieces.iter().take(PIECES_AT_ONCE) {
             let start = if slices.is_empty() { self.sent_len } else { 0 };
             slices.push(IoSlice::new(&piece.bytes[start..]));

@@ -165,11 +165,11 @@ pub fn is_in_order(data: &Data, worker: usize, session: &mut Session, rest_len: 
 }
 
 /// The other threads that may have unread input.
-fn threads_with_input(data: &Data, worker: usize) -> SmallVec<[usize; 8]> {
+fn threads_with_input(data: &Data, worker: usize) -> SmallVec<usize, 8> {
     let workers = data.workers.get().expect("all threads are known");
     let mut found = SmallVec::new();
-    let mut sleepers: SmallVec<[(usize, &Sleep); 8]> = SmallVec::new();
-    let mut polls: SmallVec<[PollFd<'_>; 8]> = SmallVec::new();
+    let mut sleepers: SmallVec<(usize, &Sleep), 8> = SmallVec::new();
+    let mut polls: SmallVec<PollFd<'_>, 8> = SmallVec::new();
     for (index, other) in workers.iter().enumerate() {
         let Some(sleep) = other.sleep.as_ref().filter(|_| index != worker) else { continue };
         if sleep.is_asleep.load(Ordering::SeqCst) && !sleep.has_unconfirmed.load(Ordering::SeqCst) {

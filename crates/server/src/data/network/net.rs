@@ -303,7 +303,7 @@ fn serve(
         let mut parser = std::mem::take(&mut session.parser);
         match parser.parse(&input[used..], &limits) {
             Parsed::Request(len) => {
-                let words: SmallVec<[&[u8]; 8]> = parser.arguments(&input[used..]).collect();
+                let words: SmallVec<&[u8], 8> = parser.arguments(&input[used..]).collect();
                 if !words.is_empty() {
                     answer(data, client, session, local, scope, now, Args::new(&words));
                 }

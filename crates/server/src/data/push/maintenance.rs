@@ -318,7 +318,7 @@ impl Maintenance {
     fn next_number(&self) -> i64 {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_micros() as u64);
         let next = |last: u64| now.max(last + 1);
-        let last = self.sequence.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+        let last = self.sequence.try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
         next(last.unwrap_or_else(|last| last)) as i64
     }
 }

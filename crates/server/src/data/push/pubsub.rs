@@ -481,7 +481,7 @@ impl PubSub {
 
 fn send(data: &Data, subscribers: &Subscribers, source: Source, message: impl FnOnce() -> Message) {
     // There are few threads, but maybe many subscribers on each.
-    let mut of_threads: SmallVec<[(usize, Vec<ClientId>); 4]> = SmallVec::new();
+    let mut of_threads: SmallVec<(usize, Vec<ClientId>), 4> = SmallVec::new();
     for Subscriber { listener, way, .. } in &subscribers.list {
         let gets_messages = match way {
             Way::ThreadMessage => true,
@@ -566,7 +566,7 @@ pub fn publish_event(data: &Data, source: Source, mask: Class, name: &str, db: D
 }
 
 /// The channel and the payload of a keyspace event, for each kind of channels that `mask` enables.
-pub fn event_messages<'e>(mask: Class, name: &'e str, db: Db, key: &'e [u8]) -> SmallVec<[(Vec<u8>, &'e [u8]); 2]> {
+pub fn event_messages<'e>(mask: Class, name: &'e str, db: Db, key: &'e [u8]) -> SmallVec<(Vec<u8>, &'e [u8]), 2> {
     let mut messages = SmallVec::new();
     if mask.intersects(Class::KEYSPACE) {
         messages.push(([format!("__keyspace@{}__:", db.0).as_bytes(), key].concat(), name.as_bytes()));

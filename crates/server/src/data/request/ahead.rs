@@ -16,7 +16,7 @@ pub(crate) const GROUP_REQUESTS: usize = 16;
 const MOST_KEYS: usize = 48;
 
 /// The words of a request, command name first.
-pub(crate) type Words<'a> = SmallVec<[&'a [u8]; 8]>;
+pub(crate) type Words<'a> = SmallVec<&'a [u8], 8>;
 
 /// Requests that were found in the input and not run yet.
 #[derive(Default)]

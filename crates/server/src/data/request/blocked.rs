@@ -42,7 +42,7 @@ fn serve_ready(
     data: &Arc<Data>,
     local: &mut Local,
     view: &mut KeyView<'_>,
-    mut ready_keys: smallvec::SmallVec<[(Db, Box<[u8]>); 1]>,
+    mut ready_keys: smallvec::SmallVec<(Db, Box<[u8]>), 1>,
 ) -> Vec<Late> {
     let mut later = Vec::new();
     // Serving a request may make another key ready (BLMOVE), so repeat this until there is none.

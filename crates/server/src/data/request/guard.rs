@@ -79,7 +79,7 @@ fn check_hello(user: &User, command: &Command, args: Args<'_>) -> Result<(), Den
     may_run("slaveof").or_else(|_| may_run("replicaof")).map_err(|_| Denied::Channel(1))
 }
 
-fn keys_of<'a>(command: &Command, args: Args<'a>) -> SmallVec<[Key<'a>; 8]> {
+fn keys_of<'a>(command: &Command, args: Args<'a>) -> SmallVec<Key<'a>, 8> {
     let spec = command.spec;
     let mut all = SmallVec::new();
     for (keys, access) in spec.keys {
@@ -102,7 +102,7 @@ fn need(access: Access) -> Need {
 }
 
 /// The channels that a request publishes or subscribes to. Unsubscribing is always allowed.
-fn channels_of<'a>(command: &Command, args: Args<'a>) -> SmallVec<[Channel<'a>; 4]> {
+fn channels_of<'a>(command: &Command, args: Args<'a>) -> SmallVec<Channel<'a>, 4> {
     let is_pattern = match table().catalog().name(CommandId(command.index)) {
         "publish" | "spublish" => {
             let mut channels = SmallVec::new();

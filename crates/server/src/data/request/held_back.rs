@@ -17,7 +17,7 @@ const MOST_CALLS: usize = 4096;
 pub struct HeldBack {
     /// The number of changes.
     pub change_count: u64,
-    calls: SmallVec<[Call; 8]>,
+    calls: SmallVec<Call, 8>,
     messages: Vec<Message>,
     /// For MONITOR.
     pub monitor_lines: Vec<Vec<u8>>,

@@ -27,12 +27,12 @@ const LOADING_TIME: Duration = Duration::from_millis(500);
 pub struct LibrarySet {
     libraries: RedBlackTreeMapSync<Arc<[u8]>, Arc<Library>>,
     /// Keyed by name in lower case, because FCALL ignores case.
-    functions: RedBlackTreeMapSync<SmallVec<[u8; 32]>, Found>,
+    functions: RedBlackTreeMapSync<SmallVec<u8, 32>, Found>,
 }
 
 /// The key of a function in `LibrarySet::functions`.
-fn lower(name: &[u8]) -> SmallVec<[u8; 32]> {
-    let mut name = SmallVec::from_slice(name);
+fn lower(name: &[u8]) -> SmallVec<u8, 32> {
+    let mut name = SmallVec::from(name);
     name.make_ascii_lowercase();
     name
 }

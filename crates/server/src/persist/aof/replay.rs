@@ -379,7 +379,7 @@ impl<'a, 'b> Player<'a, 'b> {
                 member.prefetch_slot(place);
             }
         });
-        let places: SmallVec<[_; GROUP_REQUESTS]> = self.ahead.places().iter().copied().filter(is_ours).collect();
+        let places: SmallVec<_, GROUP_REQUESTS> = self.ahead.places().iter().copied().filter(is_ours).collect();
         member.prefetch_keys(&places);
     }
 

@@ -84,7 +84,7 @@ pub(super) fn has_refused(migrations: &Reply, nodes: &Reply, job: &Job) -> bool 
 
 fn field<'r>(migration: &'r Reply, name: &[u8]) -> Option<&'r [u8]> {
     let Reply::Array(items) = migration else { return None };
-    items.chunks_exact(2).find_map(|pair| match pair {
+    items.as_chunks::<2>().0.iter().find_map(|pair| match pair {
         [Reply::Bulk(key), Reply::Bulk(value)] if key == name => Some(&value[..]),
         _ => None,
     })

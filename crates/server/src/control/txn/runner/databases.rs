@@ -99,7 +99,8 @@ impl Exchange {
     }
 
     fn scan(&mut self, cx: &mut Cx<'_, '_>, setting: &Setting<'_>, mut words: Vec<Vec<u8>>) -> Result<(), Over> {
-        let mut options = words[2..].chunks_exact(2).filter(|option| option[0].eq_ignore_ascii_case(b"COUNT"));
+        let mut options =
+            words[2..].as_chunks::<2>().0.iter().filter(|option| option[0].eq_ignore_ascii_case(b"COUNT"));
         let count =
             options.next_back().and_then(|option| parse_i64(&option[1])).map_or(SCAN_COUNT, |count| count as usize);
         let mut names = Vec::new();

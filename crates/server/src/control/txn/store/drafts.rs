@@ -252,7 +252,7 @@ impl Store {
             Action::Command { db, words, is_resp3, is_of_script, room } => {
                 let words = borrowed(&words);
                 let limit = room.min(ANSWERS_MAX).saturating_sub(sent) as usize;
-                let args = Some(Args::new(&words)).filter(|_| !words.is_empty()).ok_or(MALFORMED)?;
+                let args = (!words.is_empty()).then(|| Args::new(&words)).ok_or(MALFORMED)?;
                 let command = dispatch::resolve(args).map_err(|_| MALFORMED)?;
                 if usize::from(db) >= self.data.space.databases()
                     || !slots.covers(&SlotSet::of_keys(command.spec.keys_of(args)))

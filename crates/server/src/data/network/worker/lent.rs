@@ -19,7 +19,7 @@ use crate::data::network::worker::ring::BATCH_OPERATIONS;
 use crate::data::request::call::Local;
 
 /// The pieces of one write. Most have one string, between its header and its end.
-type Pieces<'a> = SmallVec<[IoSlice<'a>; 3]>;
+type Pieces<'a> = SmallVec<IoSlice<'a>, 3>;
 
 /// The output of a client while it is outside of its session.
 struct TakenOutput<'a> {
@@ -36,7 +36,7 @@ impl Worker {
         let Some(ring) = &mut self.ring else { return };
         let Thread { presence, local, .. } = &mut self.thread;
         // Only one session can be borrowed at a time, so the output leaves its session meanwhile.
-        let mut taken = SmallVec::<[_; BATCH_OPERATIONS]>::new();
+        let mut taken = SmallVec::<_, BATCH_OPERATIONS>::new();
         for client in group {
             let session = &mut *presence.session(client);
             if !session.lent.is_empty() && may_write_whole(&local.published, session) {
@@ -45,7 +45,7 @@ impl Worker {
                 taken.push(TakenOutput { client, socket: session.socket.as_raw_fd(), out, lent });
             }
         }
-        let mut writes = SmallVec::<[(_, Pieces<'_>); BATCH_OPERATIONS]>::new();
+        let mut writes = SmallVec::<(_, Pieces<'_>), BATCH_OPERATIONS>::new();
         writes.extend(taken.iter().map(|output| (output.socket, pieces(&output.out, &output.lent))));
         let results = ring.send_pieces(writes.iter().map(|(socket, pieces)| (*socket, &pieces[..])));
         drop(writes);

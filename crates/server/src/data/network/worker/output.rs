@@ -79,7 +79,7 @@ impl Worker {
         let Some(ring) = &mut self.ring else { return };
         let Thread { presence, local, .. } = &mut self.thread;
         // Only one session can be borrowed at a time, so the buffers leave their sessions meanwhile.
-        let mut taken = SmallVec::<[_; BATCH_OPERATIONS]>::new();
+        let mut taken = SmallVec::<_, BATCH_OPERATIONS>::new();
         let mut has_lent = false;
         for client in group {
             let mut session = presence.session(client);
