@@ -37,6 +37,11 @@ pub(crate) fn hurry(sentinels: &[Server]) {
     }
 }
 
+/// Starts a Sentinel of ours that watches `primary`, with further lines in its file.
+fn watch(primary: &Server, quorum: usize, lines: &str) -> Server {
+    Server::sentinel(Ours, &format!("sentinel monitor {NAME} 127.0.0.1 {} {quorum}\n{lines}", primary.port()))
+}
+
 fn fail_over(servers: &[Make], sentinels: &[Make], lines: &str) {
     let Some(mut deployment) = Hosts::watched(servers, sentinels, lines) else { return };
     let begun = Instant::now();
@@ -196,8 +201,7 @@ fn only_a_user_with_the_rights_of_a_sentinel_may_publish_a_hello() {
     }
     assert_eq!(server.ask(&format!("AUTH watch w; {publish}")), "OK; 0");
 
-    let monitor = format!("sentinel monitor {NAME} 127.0.0.1 {port} 2");
-    let sentinel = Server::sentinel(Ours, &format!("{monitor}\nuser app on >a &* +@pubsub"));
+    let sentinel = watch(&server, 2, "user app on >a &* +@pubsub");
     assert!(sentinel.ask(&format!("AUTH app a; {publish}")).contains("NOPERM"));
 }
 
@@ -212,15 +216,12 @@ fn a_sentinel_accepts_the_greeting_of_a_library_with_a_cache() {
 #[test]
 fn the_only_copy_replaces_an_empty_primary_also_from_the_end_of_a_chain() {
     let empty = Server::configured(Ours, "");
-    let middle = Server::configured(Ours, &format!("replicaof 127.0.0.1 {}", empty.port()));
+    let middle = empty.replica("");
     let mut copy = Server::start(&[]);
     assert_eq!(copy.ask("SET order paid; SAVE"), "OK; OK");
     copy.restart_as(Ours, &["--save", "3600 1", "--replicaof", "127.0.0.1", &middle.port().to_string()]);
-    let mut config = format!("sentinel monitor {NAME} 127.0.0.1 {} 1", empty.port());
-    for replica in [&middle, &copy] {
-        config += &format!("\nsentinel known-replica {NAME} 127.0.0.1 {}", replica.port());
-    }
-    let sentinel = Server::sentinel(Ours, &config);
+    let known = [&middle, &copy].map(|replica| format!("sentinel known-replica {NAME} 127.0.0.1 {}", replica.port()));
+    let sentinel = watch(&empty, 1, &known.join("\n"));
     await_that("the copy leads", || sentinel.named_primary() == Some(copy.port()));
     assert_eq!(copy.ask("GET order"), "paid");
 }
@@ -281,11 +282,8 @@ fn a_failover_to_a_server_with_two_addresses_ends() {
     let primary = Server::configured(Ours, "");
     let replica = primary.replica("bind 127.0.0.1 127.0.0.2");
     replica.await_link();
-    let first = primary.port();
     let second = replica.port();
-    let lines =
-        format!("sentinel monitor {NAME} 127.0.0.1 {first} 1\nsentinel known-replica {NAME} 127.0.0.2 {second}");
-    let sentinel = Server::sentinel(Ours, &lines);
+    let sentinel = watch(&primary, 1, &format!("sentinel known-replica {NAME} 127.0.0.2 {second}"));
     await_that("the Sentinel knows both addresses", || sentinel.field("num-slaves").as_deref() == Some("2"));
     await_that("it begins", || matches!(sentinel.call(&["SENTINEL", "FAILOVER", NAME]), Some(Reply::Simple(_))));
     await_that("the failover ends", || {
@@ -314,7 +312,7 @@ fn the_log_has_the_address_of_a_server_with_invalid_replies() {
     let (listener, address) = fake::listen();
     // A number is no valid reply to PING.
     fake::serve(listener, |words, caller| caller.send(if words[0] == "PING" { ":1\r\n" } else { "+OK\r\n" }));
-    let watch = format!("sentinel monitor m {} {} 1", address.ip(), address.port());
-    let sentinel = Server::sentinel(Make::Ours, &format!("loglevel verbose\n{watch}"));
+    let lines = format!("loglevel verbose\nsentinel monitor m {} {} 1", address.ip(), address.port());
+    let sentinel = Server::sentinel(Ours, &lines);
     sentinel.await_log(&format!("Ignored an invalid reply of {address}: "));
 }

@@ -11,8 +11,8 @@ use std::process::Command;
 use quorate_client::Reply;
 use quorate_interop::certificates::Authority;
 use quorate_interop::{
-    Make, Ran, Server, Talk, Wire, await_data, fake, free_port, is_redis_installed, localhost, quorate, shown,
-    skip_unless,
+    Make, Ran, Server, Talk, Wire, assert_contains, await_data, fake, free_port, is_redis_installed, localhost,
+    quorate, shown, skip_unless,
 };
 use quorate_stdx::Rng;
 
@@ -220,8 +220,7 @@ fn without_what_it_takes_a_server_does_not_start() {
         server.out
     };
     let told = start(format!("--tls-port {}", free_port()));
-    assert!(told.contains("No tls-cert-file configured!"), "{told}");
-    assert!(told.contains("Failed to configure TLS. Check logs for more info."), "{told}");
+    assert_contains(&told, &["No tls-cert-file configured!", "Failed to configure TLS. Check logs for more info."]);
     let options = authority.options("server", Some(free_port())).join(" ");
     assert!(start(options + " --tls-protocols TLSv1.1").contains("'TLSv1.1' is not supported"));
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use quorate_cluster::packet::{self, Body, Header, Heartbeat, Packet};
 use quorate_cluster::{Epoch, NodeFlags, NodeId, Slots};
 use quorate_interop::{
-    Make, Server, TIMEOUT, Talk, Wire, assert_in_time, await_that, cluster, fake, free_port, localhost,
+    Make, Server, TIMEOUT, Talk, Wire, assert_contains, assert_in_time, await_that, cluster, fake, free_port, localhost,
 };
 use quorate_stdx::Rng;
 
@@ -98,8 +98,7 @@ fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
     from_it.await_packet(&us, is_ping);
     from_it.send(&us, heartbeat(Heartbeat::Pong));
     let line = format!("{} 127.0.0.1:{}@{} slave {real_id}", us.sender, us.address.port, us.address.bus_port);
-    let nodes = client.ask("CLUSTER NODES");
-    assert!(nodes.contains(&line), "{nodes}\nlacks {line}");
+    assert_contains(&client.ask("CLUSTER NODES"), &[&line]);
 
     for (command, sharded) in [("PUBLISH", false), ("SPUBLISH", true)] {
         client.ask(&format!("{command} news hello"));

@@ -12,8 +12,7 @@ const SLOT: u16 = 3300;
 const DATABASES: u64 = 4;
 
 fn start(make: Make, databases: &str) -> Option<Server> {
-    let databases: &[&str] = if make == Make::Redis { &[] } else { &["--cluster-databases", databases] };
-    cluster::start(make, databases)
+    cluster::start(make, &["--cluster-databases", databases])
 }
 
 fn connect(node: &Server, db: u64) -> Client {
@@ -113,15 +112,14 @@ fn no_request_uses_two_databases_while_its_slot_moves_key_by_key() {
     let scripts =
         ["redis.call('SELECT',1)", "redis.call('MOVE',KEYS[1],1)"].map(|code| format!("EVAL {code} 1 {{b}}key"));
     for line in ["EXEC", "MOVE {b}key 1", "COPY {b}key {b}key DB 1", &scripts[0], &scripts[1]] {
-        let reply = client.ask(line);
-        assert!(reply.starts_with("TRYAGAIN"), "{line}: {reply}");
+        client.converse(&[(line, "TRYAGAIN*")]);
     }
     assert_eq!(connect(&nodes[0], 1).ask("DBSIZE"), "0");
 }
 
 #[test]
 fn a_replica_of_redis_is_refused_because_it_would_mix_the_databases() {
-    let (Some(ours), Some(redis)) = (start(Make::Ours, "2"), start(Make::Redis, "1")) else { return };
+    let (Some(ours), Some(redis)) = (start(Make::Ours, "2"), cluster::start(Make::Redis, &[])) else { return };
     ours.order("CLUSTER ADDSLOTSRANGE 0 16383");
     redis.meet(&ours);
     redis.replicate(&ours);

@@ -7,8 +7,8 @@ use quorate_interop::cluster::{ask_owner, node, slot};
 use quorate_interop::harness::fault::Fault;
 use quorate_interop::writers::{Plan, Writers};
 use quorate_interop::{
-    Hosts, Make, Server, assert_in_time, await_data, await_that, free_port, is_measurement, memory_of, side_by_side,
-    size, tool,
+    Hosts, Make, Server, assert_contains, assert_in_time, await_data, await_that, free_port, is_measurement, memory_of,
+    side_by_side, size, tool,
 };
 use quorate_stdx::Rng;
 
@@ -103,8 +103,7 @@ fn a_replica_copies_nothing_from_another_node_at_the_address_of_its_primary() {
     let primary = nodes.pop().unwrap();
     replica.order("CONFIG SET replica-refuse-empty-primary no");
     primary.order("SET ours 1");
-    let count_keys = || replica.ask("DBSIZE");
-    await_data("the replica has the key", || count_keys() == "1");
+    await_data("the replica has the key", || replica.ask("DBSIZE") == "1");
 
     let bus = free_port().to_string();
     let other = primary.replace(&["--cluster-enabled", "yes", "--cluster-port", &bus]);
@@ -113,7 +112,7 @@ fn a_replica_copies_nothing_from_another_node_at_the_address_of_its_primary() {
     let refusals = || replica.log().matches("The address of our master belongs to another node").count();
     let before = refusals();
     await_that("the replica tries again", || refusals() > before);
-    assert_eq!(count_keys(), "1");
+    assert_eq!(replica.key_count(), 1);
 }
 
 #[test]
@@ -153,17 +152,14 @@ fn one_command_recovers_a_cluster_that_has_lost_its_majority() {
 
     // The first shard loses its replica, too.
     drop((nodes.remove(3), nodes.drain(..2)));
-    let is_down = |node: &Server| node.cluster_info("cluster_state") == "fail";
-    await_that("the rest notices", || nodes.iter().all(is_down));
+    nodes.await_all("the rest notices", |node| node.cluster_info("cluster_state") == "fail");
     let is_in_second = |key: &String| (5461..10922).contains(&slot(key.as_bytes()));
     let key = (0..50).map(|number| format!("key:{number}")).find(is_in_second).unwrap();
     assert_eq!(nodes[1].ask(&format!("READONLY; GET {key}")), format!("OK; {key}"));
 
     let recover = |option: &str| tool(&format!("cluster recover {option} {}", nodes[0].address()));
     await_that("each node misses the lost ones", || recover("--dry-run").is_ok());
-    let told = recover("--dry-run").out;
-    let successor = format!("{} takes over", nodes[1].address());
-    assert!(told.contains(&successor) && told.contains("No replica answers"), "{told}");
+    assert_contains(&recover("--dry-run").out, &[&format!("{} takes over", nodes[1].address()), "No replica answers"]);
     recover("--yes").must();
 
     let of_first = (0..KEYS).map(|number| format!("key:{number}")).filter(|key| slot(key.as_bytes()) < 5461);

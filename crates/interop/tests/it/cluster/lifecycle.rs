@@ -205,7 +205,7 @@ fn a_replica_whose_primary_is_replaced_during_a_full_sync_loads_one_snapshot_at_
     let loads = || replica.log().matches("Loading DB in memory").count();
     await_that("the replica loads a snapshot", || loads() >= 2);
     successor.ask("CLUSTER FAILOVER TAKEOVER");
-    await_that("it follows the successor", || replica.info("master_port") == successor.port().to_string());
+    replica.await_info("master_port", &successor.port().to_string());
     replica.await_link();
     assert!(!replica.log().contains("already exists"), "{}", replica.log());
     assert_eq!(replica.call(&["DBSIZE"]), Some(Reply::Int(500)));

@@ -16,10 +16,6 @@ fn fill(cluster: &Hosts) -> Specimens {
     Specimens::write(&[cluster.node(0).address()], Make::Ours, &tags, 3000)
 }
 
-fn migrate(cluster: &Hosts, from: usize, to: usize) {
-    cluster.node(from).migrate_slots(0, 5000, cluster.node(to));
-}
-
 /// Whether its newest migration is in this state. It must not have ended in another one.
 pub(super) fn has_reached(node: &Server, state: &str) -> bool {
     let Some(newest) = node.migrations().into_iter().next() else { return false };
@@ -76,7 +72,7 @@ fn the_target_can_ask_for_slots_as_in_redis() {
 fn what_slots_hold_goes_with_them_and_nothing_stays() {
     let cluster = Hosts::form(3, 1, &[]);
     let before = fill(&cluster);
-    migrate(&cluster, 0, 1);
+    cluster[0].migrate_slots(0, 5000, &cluster[1]);
     await_state(&cluster[0], "success");
     await_state(&cluster[1], "success");
     before.require_at(&[cluster.node(0).address()]);
@@ -87,8 +83,7 @@ fn what_slots_hold_goes_with_them_and_nothing_stays() {
     await_data("the replica has the keys", || size(1) == size(4) && size(1) != "0");
     let to = cluster.id(0);
     let order = "CLUSTER MIGRATESLOTS SLOTSRANGE 0 100 200 200 202 2000 NODE";
-    let order = format!("{order} {to} SLOTSRANGE 101 199 201 201 2001 5000 NODE {to}");
-    cluster.node(1).order(&order);
+    cluster.node(1).order(&format!("{order} {to} SLOTSRANGE 101 199 201 201 2001 5000 NODE {to}"));
     await_that("both migrations succeed", || states(cluster.node(1))[..2] == ["success"; 2]);
     // valkey-cli finds its migration by the text of the ranges.
     assert!(cluster.node(1).migrations().iter().any(|fields| fields["slot_ranges"] == "0-100 200-200 202-2000"));
@@ -98,9 +93,7 @@ fn what_slots_hold_goes_with_them_and_nothing_stays() {
 #[test]
 fn what_operators_must_not_ask_for_is_refused_in_valkeys_words() {
     let cluster = Hosts::form(3, 1, &[]);
-    let zero = cluster.id(0);
-    let one = cluster.id(1);
-    let two = cluster.id(2);
+    let [zero, one, two] = [0, 1, 2].map(|host| cluster.id(host));
     let nobody = "a".repeat(40);
     for (node, ranges, target, error) in [
         (0, "0", "x", "No end slot for final slot range"),
@@ -128,7 +121,7 @@ fn dies(victim: usize, at: &str) {
     let before = fill(&cluster);
     let size = |index: usize| cluster.node(index).key_count();
     await_data("the replicas have the keys", || (0..3).all(|index| size(index) == size(index + 3)));
-    migrate(&cluster, 0, 1);
+    cluster[0].migrate_slots(0, 5000, &cluster[1]);
     await_that("the migration has reached this state", || {
         states(cluster.node(0)).first().is_some_and(|state| state == at || state == "success")
     });
@@ -154,7 +147,7 @@ fn what_is_called_off_leaves_nothing_behind() {
     let cluster = Hosts::form(3, 0, &[]);
     let before = fill(&cluster);
     let own = cluster.node(1).key_count();
-    migrate(&cluster, 0, 1);
+    cluster[0].migrate_slots(0, 5000, &cluster[1]);
     let answer = cluster.node(0).ask("CLUSTER CANCELSLOTMIGRATIONS");
     // The migration may have ended before this.
     if answer == "OK" {

@@ -120,8 +120,7 @@ fn a_huge_value_moves_and_nobody_waits_for_it() {
     cluster.node(0).migrate_slots(number, number, cluster.node(1));
     for round in 1_usize.. {
         let at = Instant::now();
-        let reply = client.ask(&format!("SADD {} {round}", others[round % others.len()]));
-        assert_eq!(reply, "1");
+        assert_eq!(client.ask(&format!("SADD {} {round}", others[round % others.len()])), "1");
         waits.push(at.elapsed());
         if round.is_multiple_of(50) && has_reached(cluster.node(0), "success") {
             break;

@@ -17,21 +17,19 @@ fn get(node: &Server, key: &str) -> String {
     replies.map_or_else(|why| format!("{why:?}"), |replies| shown(&replies[0]))
 }
 
-fn migrate(source: &Server, key: &str, target: &Server) {
-    source.order(&format!("MIGRATE 127.0.0.1 {} {key} 0 5000", target.port()));
+fn migrate(source: &Server, keys: &[&str], target: &Server) {
+    for key in keys {
+        source.order(&format!("MIGRATE 127.0.0.1 {} {key} 0 5000", target.port()));
+    }
 }
 
 /// Moves half of the keys from the first node to the second.
 fn begin_to_move(cluster: &Hosts) {
-    let source = cluster.node(0);
-    let target = cluster.node(1);
     for key in &KEYS {
-        source.order(&format!("SET {key} {key}"));
+        cluster[0].order(&format!("SET {key} {key}"));
     }
-    source.open_slot(SLOT, target);
-    for key in &KEYS[..2] {
-        migrate(source, key, target);
-    }
+    cluster[0].open_slot(SLOT, &cluster[1]);
+    migrate(&cluster[0], &KEYS[..2], &cluster[1]);
 }
 
 fn find_all(cluster: &Hosts) {
@@ -88,9 +86,7 @@ fn a_restart_keeps_keys_that_have_moved_although_their_move_was_called_off() {
 fn a_slot_whose_old_owner_alone_was_told_is_served_by_the_new_one() {
     let cluster = Hosts::form(2, 0, &[]);
     begin_to_move(&cluster);
-    for key in &KEYS[2..] {
-        migrate(cluster.node(0), key, cluster.node(1));
-    }
+    migrate(cluster.node(0), &KEYS[2..], cluster.node(1));
     cluster.node(0).order(&format!("CLUSTER SETSLOT {SLOT} NODE {}", cluster.id(1)));
     find_all(&cluster);
 }
@@ -122,7 +118,7 @@ fn merge_and_fail(fault: Fault) {
     // No replica gets a full sync during the test.
     nodes[0].order("CONFIG SET repl-diskless-sync-delay 600");
     nodes[3].open_slot(16383, &nodes[0]);
-    migrate(&nodes[3], &many, &nodes[0]);
+    migrate(&nodes[3], &[&many], &nodes[0]);
     nodes[0].order(&format!("CLUSTER SETSLOT 16383 NODE {}", nodes[0].id()));
     // The last shard follows the first.
     for node in [3, 7] {

@@ -32,8 +32,7 @@ fn a_node_that_gossip_has_removed_can_be_forgotten_again(cluster: &mut Hosts) {
     await_that("gossip removes the node elsewhere", || (1..3).all(|index| !knows(cluster.node(index), &id)));
     order_all(&cluster[..3], &format!("CLUSTER FORGET {id}"));
     let unknown = "0123456789012345678901234567890123456789";
-    let answer = cluster.node(0).ask(&format!("CLUSTER FORGET {unknown}"));
-    assert_eq!(answer, format!("ERR Unknown node {unknown}"));
+    assert_eq!(cluster.node(0).ask(&format!("CLUSTER FORGET {unknown}")), format!("ERR Unknown node {unknown}"));
 }
 
 #[test]

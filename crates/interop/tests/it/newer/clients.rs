@@ -2,12 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_client::{Client, Reply};
-use quorate_interop::{Hosts, Server, Talk, assert_contains, await_data, await_that, fields, items, shown};
-
-fn eval(client: &mut Client, script: &str, rest: &[&str]) -> Reply {
-    client.call(&[&["EVAL", script], rest].concat()).unwrap()
-}
+use quorate_client::Reply;
+use quorate_interop::{Hosts, Server, Talk, assert_contains, await_data, fields, items, shown};
 
 /// Follows the cursors of a scan to its end, and returns every `step`th element. `page` gets each cursor.
 pub(crate) fn scan(step: usize, mut page: impl FnMut(&str) -> Reply) -> BTreeSet<String> {
@@ -31,7 +27,7 @@ fn every_cursor_fits_a_double() {
     let mut client = server.connect();
     let fill = "for n = 1, 5000 do local m = 'm' .. n redis.call('SET', m, 1) redis.call('SET', '{t}' .. m, 1) \
                 redis.call('SADD', 's', m) redis.call('HSET', 'h', m, 1) redis.call('ZADD', 'z', n, m) end";
-    eval(&mut client, fill, &["0"]);
+    client.reply_to(&["EVAL", fill, "0"]);
     let cases = [("SCAN", 1, 10_003), ("SSCAN s", 1, 5000), ("HSCAN h", 2, 5000), ("ZSCAN z", 2, 5000)];
     for (command, step, count) in cases {
         let seen = scan(step, |cursor| {
@@ -43,7 +39,7 @@ fn every_cursor_fits_a_double() {
     }
     let count = "local at, count = 0, 0 repeat local page = redis.call('SCAN', at, 'COUNT', 100) \
                  at, count = tonumber(page[1]), count + #page[2] until at == 0 or count > 20000 return count";
-    assert_eq!(eval(&mut client, count, &["0"]), Reply::Int(10_003));
+    assert_eq!(client.reply_to(&["EVAL", count, "0"]), Reply::Int(10_003));
 }
 
 #[test]
@@ -52,7 +48,7 @@ fn the_cache_keeps_500_scripts_of_eval_and_all_that_were_loaded() {
     let mut client = server.connect();
     let loaded = client.ask("SCRIPT LOAD return(0)");
     for number in 1..=700 {
-        assert_eq!(eval(&mut client, &format!("return {number}"), &["0"]), Reply::Int(number));
+        assert_eq!(client.reply_to(&["EVAL", &format!("return {number}"), "0"]), Reply::Int(number));
     }
     assert_contains(&client.ask("INFO"), &["number_of_cached_scripts:501\r", "evicted_scripts:200\r"]);
     assert_eq!(client.ask(&format!("EVALSHA {loaded} 0")), "0");
@@ -82,7 +78,7 @@ fn a_script_can_write_to_the_file_alone() {
     let replica = server.replica("");
     replica.await_link();
     let script = "for _, to in ipairs{'AOF', 'NONE', 'ALL'} do redis.set_repl(redis['REPL_' .. to]) redis.call('SET', to, 1) end";
-    eval(&mut server.connect(), script, &["0"]);
+    server.connect().reply_to(&["EVAL", script, "0"]);
     await_data("the replica has the last write", || replica.ask("EXISTS ALL") == "1");
     assert_eq!(replica.key_count(), 1);
     server.restart();
@@ -119,10 +115,10 @@ fn a_snapshot_can_be_cancelled() {
     let server = Server::start(&["--rdb-key-save-delay", "100000"]);
     let mut client = server.connect();
     assert!(client.ask("BGSAVE CANCEL").starts_with("ERR Background saving is currently not in progress"));
-    eval(&mut client, "for n = 1, 1000 do redis.call('SET', n, 1) end", &["0"]);
+    client.reply_to(&["EVAL", "for n = 1, 1000 do redis.call('SET', n, 1) end", "0"]);
     client.ask("BGSAVE");
     assert_eq!(client.ask("BGSAVE CANCEL"), "Background saving cancelled");
-    await_that("the snapshot ends", || client.ask("INFO persistence").contains("rdb_bgsave_in_progress:0"));
+    server.await_info("rdb_bgsave_in_progress", "0");
     assert!(!server.directory().join("dump.rdb").exists());
 }
 
@@ -132,11 +128,10 @@ fn a_cluster_counts_transactions_lets_a_replica_publish_and_takes_the_orders_of_
     let mut primary = cluster.node(0).connect();
     let mut replica = cluster.node(1).connect();
     primary.ask("MULTI; SET {b}1 value; EXEC");
-    let stats = primary.ask("CLUSTER SLOT-STATS SLOTSRANGE 3300 3300");
     // The bytes of the three requests, as Valkey counts them.
-    assert!(stats.contains(" network-bytes-in 63 "), "{stats}");
+    assert_contains(&primary.ask("CLUSTER SLOT-STATS SLOTSRANGE 3300 3300"), &[" network-bytes-in 63 "]);
     assert_eq!(replica.ask("MULTI; SPUBLISH channel 1; EXEC"), "OK; QUEUED; [0]");
-    assert_eq!(eval(&mut replica, "return redis.call('SPUBLISH', 'channel', 1)", &["0"]), Reply::Int(0));
+    assert_eq!(replica.reply_to(&["EVAL", "return redis.call('SPUBLISH', 'channel', 1)", "0"]), Reply::Int(0));
     primary.order("CLUSTER SETSLOT 3300 STABLE TIMEOUT 1000");
     assert!(primary.ask("SHUTDOWN NOSAVE SAFE").starts_with("ERR Errors trying to SHUTDOWN"));
     await_data("the replica has the key", || replica.ask("DBSIZE") == "1");
@@ -182,7 +177,7 @@ fn a_scan_that_goes_on_in_another_process_misses_nothing() {
         let servers = [(); 2].map(|()| Server::start(&[]));
         let mut clients = servers.each_ref().map(Server::connect);
         for client in &mut clients {
-            drop(eval(client, fill, &["1", "set"]));
+            client.reply_to(&["EVAL", fill, "1", "set"]);
         }
         scan(1, |cursor| clients[usize::from(cursor != "0")].reply(&format!("SSCAN set {cursor} COUNT 500"))).len()
     });

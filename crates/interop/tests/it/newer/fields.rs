@@ -6,7 +6,9 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::lone;
-use quorate_interop::{Make, Server, Talk, assert_contains, await_data, await_that, cluster, free_port, items, shown};
+use quorate_interop::{
+    Make, Server, Talk, assert_contains, await_data, await_that, cluster, free_port, items, shown, tests,
+};
 
 /// The beginnings of names that are missing on purpose, with the reason.
 const KNOWN: &[(&str, &str)] = &[
@@ -64,11 +66,6 @@ fn names(make: Make) -> Option<BTreeSet<String>> {
     Some(names)
 }
 
-#[test]
-fn servers_have_all_names_that_both_newer_ones_have() {
-    check(names);
-}
-
 /// Lines for a Sentinel whose primary is down: the port is ours, and nothing listens on it.
 fn watch() -> String {
     format!("sentinel monitor m 127.0.0.1 {} 1\nsentinel down-after-milliseconds m 100", free_port())
@@ -80,9 +77,9 @@ fn names_of_sentinel(make: Make) -> Option<BTreeSet<String>> {
     Some(&names_in_info("sentinel", &mut client) | &other_names("sentinel", &mut client))
 }
 
-#[test]
-fn sentinels_have_all_names_that_both_newer_ones_have() {
-    check(names_of_sentinel);
+tests! {
+    servers_have_all_names_that_both_newer_ones_have => check(names);
+    sentinels_have_all_names_that_both_newer_ones_have => check(names_of_sentinel);
 }
 
 #[test]
@@ -189,8 +186,8 @@ fn the_traffic_of_each_client_is_counted_alike() {
 }
 
 #[test]
-fn the_event_loop_and_slow_readers_are_counted() {
-    let server = Server::start(&[]);
+fn the_event_loop_and_clients_beyond_their_limits_are_counted() {
+    let server = Server::start(&["--client-query-buffer-limit", "1048576"]);
     let mut client = server.connect();
     let names = ["eventloop_cycles", "eventloop_duration_sum", "eventloop_duration_cmd_sum"];
     let before = names.map(|name| client.figure(name));
@@ -207,6 +204,8 @@ fn the_event_loop_and_slow_readers_are_counted() {
     assert_eq!(other.figure("client_output_buffer_limit_disconnections"), 1);
     other.call(&["CONFIG", "RESETSTAT"]).unwrap();
     assert_eq!(other.figure("client_output_buffer_limit_disconnections"), 0);
+    assert_eq!(server.call(&["SET", "a", &"x".repeat(1 << 20)]), None, "the request exceeds the limit");
+    assert_eq!(server.figure("client_query_buffer_limit_disconnections"), 1);
 }
 
 #[test]
@@ -249,11 +248,4 @@ fn the_traffic_of_replication_is_counted() {
         primary.figure(sent) > before[0] + (1 << 20) && replica.figure(received) > before[1] + (1 << 20)
     });
     assert!(replica.figure("total_net_input_bytes") > 1 << 20);
-}
-
-#[test]
-fn a_client_that_sends_too_much_at_once_is_counted() {
-    let server = Server::start(&["--client-query-buffer-limit", "1048576"]);
-    assert_eq!(server.call(&["SET", "a", &"x".repeat(1 << 20)]), None, "the request exceeds the limit");
-    assert_eq!(server.figure("client_query_buffer_limit_disconnections"), 1);
 }

@@ -101,59 +101,58 @@ fn a_server_keeps_its_own_keys_when_it_refuses_a_snapshot() {
     for diskless in ["yes", "no"] {
         let options = ["--repl-diskless-sync-delay", "0", "--repl-diskless-sync", diskless];
         let Some(primary) = Server::of(Make::Redis88, &options) else { return };
-        primary.ask("SET theirs 1");
-        primary.ask("ARSET slots 0 value");
+        primary.ask("SET theirs 1; ARSET slots 0 value");
         let server = Server::start(&[]);
-        server.ask("SET own 1");
-        server.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
+        server.order("SET own 1");
+        server.order(&primary.replicaof());
         await_that("the snapshot is refused", || is_stuck(&server));
         assert_contains(&server.ask("INFO replication"), &["'slots'", "array"]);
         assert_eq!(["GET own", "DBSIZE"].map(|line| server.ask(line)), ["1", "1"]);
     }
 }
 
+/// Runs `quorate migrate check`, which must end with `code`, print all parts, and start no sync.
+#[track_caller]
+fn check(server: &Server, options: &str, code: i32, parts: &[&str]) {
+    let checked = server.tool(&format!("migrate check @ {options}"));
+    checked.require(code, "");
+    assert_contains(&checked.said(), parts);
+    assert_eq!(server.figure("sync_full"), 0);
+}
+
 #[test]
 fn the_check_lists_what_blocks_a_migration_and_changes_nothing() {
     let Some(server) = Server::of(Make::Redis88, &[]) else { return };
-    let check = || tool(&format!("migrate check {}", server.address()));
     server.order("SET plain 1; ACL SETUSER app on nopass +@read +delex -@array");
-    check().must();
+    check(&server, "", 0, &[]);
     server.ask("SELECT 3; ARSET slots 0 value");
     server.order("CONFIG SET notify-keyspace-events KEo");
     let before = server.figure("rdb_changes_since_last_save");
-    let checked = check();
+    let parts = ["type array, which 1 key of database 3", "'slots'", "lacks ARSET", "'notify-keyspace-events'"];
+    check(&server, "", 1, &parts);
     assert_eq!(server.figure("rdb_changes_since_last_save"), before);
-    for part in ["type array, which 1 key of database 3", "'slots'", "lacks ARSET", "'notify-keyspace-events'"] {
-        checked.require(1, part);
-    }
 }
 
 #[test]
 fn the_check_tells_an_old_call_from_a_present_one() {
     let Some(server) = Server::of(Make::Redis88, &[]) else { return };
-    let check = || tool(&format!("migrate check {}", server.address()));
     std::thread::scope(|scope| {
-        let checking = scope.spawn(check);
+        let checking = scope.spawn(|| check(&server, "", 1, &["lacks ARLEN, which clients use now"]));
         await_that("the check ends", || server.ask("ARLEN none") == "0" && checking.is_finished());
-        checking.join().unwrap().require(1, "lacks ARLEN, which clients use now");
     });
-    check().require(1, "not during this check. If no client uses it any more, send CONFIG RESETSTAT");
+    check(&server, "", 1, &["not during this check. If no client uses it any more, send CONFIG RESETSTAT"]);
     server.order("CONFIG RESETSTAT");
-    check().must();
+    check(&server, "", 0, &[]);
 }
 
 #[test]
 fn the_check_examines_every_node_of_a_cluster() {
     let Some([first, second]) = valkey_with_databases(["2", "2"]) else { return };
-    let check = || tool(&format!("migrate check {} --json", second.address()));
     first.order("SELECT 1; SET {b} 1");
     first.open_slot(SLOT, &second);
-    let checked = check();
-    for part in &["slot 3300 is being moved", "'cluster-databases' above 1"] {
-        checked.require(0, part);
-    }
+    check(&second, "--json", 0, &["slot 3300 is being moved", "'cluster-databases' above 1"]);
     first.order("ACL SETUSER tenant on nopass db=1 +@all");
-    let report = check().json();
+    let report = second.tool("migrate check @ --json").json();
     assert_eq!(report["ready"], false);
     assert_eq!(report["findings"][0]["server"], first.address().to_string());
     assert_eq!(report["findings"][0]["topic"], "users");
@@ -161,26 +160,18 @@ fn the_check_examines_every_node_of_a_cluster() {
 
 #[test]
 fn the_check_predicts_whether_a_link_works_and_starts_no_sync() {
-    let check = |server: &Server, options: &[&str], code, parts: &[&str]| {
-        let checked = tool(&format!("migrate check {} {}", server.address(), options.join(" ")));
-        for part in parts {
-            checked.require(code, part);
-        }
-        assert_eq!(server.figure("sync_full"), 0);
-    };
     let Some(server) = Server::of(Make::Redis88, &["--repl-backlog-size", "16kb"]) else { return };
     let mut client = server.connect();
     client.ask("SELECT 3; MSET a 1 b 2; RENAME a c; DEL a b");
+    let parts = ["have called RENAME. ", "'databases 4'", "repl-backlog-size lasts", "can follow"];
     std::thread::scope(|scope| {
-        let parts = ["have called RENAME. ", "'databases 4'", "repl-backlog-size lasts", "can follow"];
-        let server = &server;
-        let checking = scope.spawn(move || check(server, &["--link"], 0, &parts));
+        let checking = scope.spawn(|| check(&server, "--link", 0, &parts));
         await_that("the check ends", || client.ask(&format!("SET a {:09000}", 0)) == "OK" && checking.is_finished());
     });
     server.ask("ACL SETUSER default -psync -replconf -function|dump");
-    check(&server, &[], 0, &["needs PSYNC", "needs REPLCONF", "needs FUNCTION DUMP"]);
+    check(&server, "", 0, &["needs PSYNC", "needs REPLCONF", "needs FUNCTION DUMP"]);
     server.ask("ACL SETUSER default +@all -acl|dryrun");
-    check(&server, &["--link"], 2, &["has +psync"]);
+    check(&server, "--link", 2, &["has +psync"]);
     let Some(managed) = Server::of(Make::Valkey, &["--rename-command", "psync", "hidden"]) else { return };
-    check(&managed, &["--link"], 1, &["needs PSYNC"]);
+    check(&managed, "--link", 1, &["needs PSYNC"]);
 }

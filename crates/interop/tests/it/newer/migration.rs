@@ -11,7 +11,7 @@ use quorate_interop::Make::{Ours, Redis, Redis86, Redis88, Valkey};
 use quorate_interop::cluster::{slot, start_all};
 use quorate_interop::sentinels::NAME;
 use quorate_interop::specimens::{Finder, Specimens};
-use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, cluster, pause, setting, tool};
+use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, cluster, pause, setting, tests, tool};
 
 use crate::cluster::QUICK_GOSSIP;
 
@@ -123,7 +123,7 @@ fn ask_sentinel(make: Make, from: &Server, to: &Server) {
         });
     }
     // A Sentinel of Redis does this only after some seconds.
-    from.ask(&format!("REPLICAOF 127.0.0.1 {}", to.port()));
+    from.ask(&to.replicaof());
     from.order("CONFIG SET min-replicas-to-write 0");
 }
 
@@ -136,7 +136,7 @@ fn migrate_server(make: Make, switch: Switch) {
     assert_eq!(old.ask_words(&["FUNCTION", "LOAD", library]), "numbers");
     let before = fill(&known, make, 600);
     let rounds = under_writes(&known, switch, |await_writes| {
-        new.order(&format!("REPLICAOF 127.0.0.1 {}", old.port()));
+        new.order(&old.replicaof());
         for (make, from, to) in [(make, &old, &new), (Ours, &new, &old)] {
             match switch {
                 Switch::Servers => fail_over(from, to),
@@ -222,33 +222,21 @@ fn migrate_slots(make: Make) {
     assert_written(&mut Finder::new(&known), &rounds);
 }
 
-/// One module with all migrations for each make.
-macro_rules! migrations {
-    ($($module:ident: $make:ident),*) => {$(
-        mod $module {
-            use super::*;
-
-            #[test]
-            fn a_server_moves_here_and_back() {
-                migrate_server($make, Switch::Servers);
-            }
-
-            #[test]
-            fn a_server_with_sentinels_moves_here_and_back() {
-                migrate_server($make, Switch::Sentinel);
-            }
-
-            #[test]
-            fn a_cluster_moves_here_and_back_node_by_node() {
-                migrate_cluster($make);
-            }
-
-            #[test]
-            fn slots_move_here_and_back() {
-                migrate_slots($make);
-            }
-        }
-    )*};
+tests! {
+    a_server_of_redis_7_moves_here_and_back => migrate_server(Redis, Switch::Servers);
+    a_server_of_redis_7_with_sentinels_moves_here_and_back => migrate_server(Redis, Switch::Sentinel);
+    a_cluster_of_redis_7_moves_here_and_back_node_by_node => migrate_cluster(Redis);
+    slots_of_redis_7_move_here_and_back => migrate_slots(Redis);
+    a_server_of_redis_8_6_moves_here_and_back => migrate_server(Redis86, Switch::Servers);
+    a_server_of_redis_8_6_with_sentinels_moves_here_and_back => migrate_server(Redis86, Switch::Sentinel);
+    a_cluster_of_redis_8_6_moves_here_and_back_node_by_node => migrate_cluster(Redis86);
+    slots_of_redis_8_6_move_here_and_back => migrate_slots(Redis86);
+    a_server_of_redis_8_8_moves_here_and_back => migrate_server(Redis88, Switch::Servers);
+    a_server_of_redis_8_8_with_sentinels_moves_here_and_back => migrate_server(Redis88, Switch::Sentinel);
+    a_cluster_of_redis_8_8_moves_here_and_back_node_by_node => migrate_cluster(Redis88);
+    slots_of_redis_8_8_move_here_and_back => migrate_slots(Redis88);
+    a_server_of_valkey_9_moves_here_and_back => migrate_server(Valkey, Switch::Servers);
+    a_server_of_valkey_9_with_sentinels_moves_here_and_back => migrate_server(Valkey, Switch::Sentinel);
+    a_cluster_of_valkey_9_moves_here_and_back_node_by_node => migrate_cluster(Valkey);
+    slots_of_valkey_9_move_here_and_back => migrate_slots(Valkey);
 }
-
-migrations!(redis_7: Redis, redis_8_6: Redis86, redis_8_8: Redis88, valkey_9: Valkey);

@@ -89,17 +89,14 @@ fn require_one_holder(program: Option<Command>) {
 }
 
 #[test]
-fn redisson_has_one_holder_when_a_majority_restarts_empty() {
-    require_one_holder(examples::java_file(&repository("crates/interop/tests/Contender.java")));
-}
-
-#[test]
 fn redsync_has_one_holder_when_a_majority_restarts_empty() {
     let place = tempfile::tempdir().unwrap();
     require_one_holder(examples::go(&repository("crates/interop/tests/contender.go"), &place.path().join("contender")));
 }
 
 tests! {
+    redisson_has_one_holder_when_a_majority_restarts_empty =>
+        require_one_holder(examples::java_file(&repository("crates/interop/tests/Contender.java")));
     redlock_for_python_has_one_holder_when_a_majority_restarts_empty =>
         require_one_holder(python("redlock", "contender.py"));
     redlock_for_node_has_one_holder_when_a_majority_restarts_empty =>

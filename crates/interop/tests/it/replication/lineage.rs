@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, connect, free_port, tool};
+use quorate_interop::{Hosts, Make, Server, Talk, assert_contains, await_data, await_that, connect, free_port, tool};
 
 const AOF: [&str; 4] = ["--appendonly", "yes", "--save", ""];
 
@@ -38,17 +38,15 @@ fn the_tail_of_an_old_primary_is_set_aside_and_replayed_in_its_databases() {
         let [file] = &files(&old)[..] else { panic!("{}", old.log()) };
         assert_eq!([old.figure("set_aside_tails"), old.figure("set_aside_snapshots")], [1, 0]);
         let file = file.to_str().unwrap();
-        let address = new.address();
-        tool(&format!("status {address}")).require(0, "has set aside 1 tail");
+        new.tool("status @").require(0, "has set aside 1 tail");
         tool(&format!("set-aside list {}", old.directory().display())).require(0, file);
         assert!(tool(&format!("set-aside show {file}")).said().starts_with("db3 \"INCR\" \"shared\"\ndb3 \"MULTI\""));
 
-        let refused = tool(&format!("set-aside replay {file} {}", old.address()));
-        for text in &["--skip 0", "READONLY"] {
-            refused.require(1, text);
-        }
-        let said = tool(&format!("set-aside replay {file} {address}")).must();
-        assert!(said.contains("Applied 3 writes; 1 left out, 0 failed"), "{said}");
+        let replay = format!("set-aside replay {file} @");
+        let refused = old.tool(&replay);
+        refused.require(1, "--skip 0");
+        refused.require(1, "READONLY");
+        assert_contains(&new.tool(&replay).must(), &["Applied 3 writes; 1 left out, 0 failed"]);
         assert_eq!(new.ask("SELECT 3; MGET shared a; SELECT 4; GET b; SELECT 5; GET c"), "OK; [2 1]; OK; 2; OK; 3");
 
         assert_eq!(tool(&format!("set-aside remove {file} {}", old.file().display())).code, Some(1));
@@ -77,17 +75,15 @@ fn a_foreign_dataset_is_set_aside_whole_and_its_replay_overwrites_nothing() {
     theirs.ask("SET both new");
     follow(&ours, "REPLICAOF", &theirs);
     let file = files(&ours)[0].display().to_string();
-    let address = theirs.address();
-    let status = tool(&format!("status {address}"));
+    let status = theirs.tool("status @");
     status.require(1, "has set aside 1 snapshot");
     status.require(1, "holds 3 keys");
-    let said = tool(&format!("set-aside replay {file} {address}")).said();
-    assert!(said.contains("Applied 2 writes; 1 left out"), "{said}");
+    assert_contains(&theirs.tool(&format!("set-aside replay {file} @")).said(), &["Applied 2 writes; 1 left out"]);
     assert_eq!(theirs.ask("GET both; SELECT 2; LRANGE list 0 -1; PERSIST brief"), "new; OK; [a b]; 1");
-    let said = tool(&format!("set-aside replay --replace {file} {address}")).said();
+    let said = theirs.tool(&format!("set-aside replay --replace {file} @")).said();
     assert_eq!(theirs.ask("GET both"), "old");
     let saved = said.lines().find(|line| line.starts_with("Saved")).unwrap().rsplit(' ').next().unwrap();
-    tool(&format!("set-aside replay {saved} {address}")).must();
+    theirs.tool(&format!("set-aside replay {saved} @")).must();
     assert_eq!(theirs.ask("GET both"), "new");
 }
 

@@ -90,8 +90,7 @@ fn a_data_plane_that_is_stuck_is_a_reason() {
     let sleeps = [(); 4].map(|()| deployment.servers[0].begin("DEBUG SLEEP-THREAD 600"));
     let begun = Instant::now();
     await_that("the server reports the hanging threads", || observer.ask("PING").starts_with("HUNG"));
-    let old = deployment.servers[0].port();
-    deployment.await_successor(old);
+    deployment.await_successor(deployment[0].port());
     println!("replaced {} ms after its threads hung", begun.elapsed().as_millis());
     // The blocked requests end only with the process.
     drop(deployment);

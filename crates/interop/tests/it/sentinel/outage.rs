@@ -136,8 +136,7 @@ fn a_replica_that_returns_late_replaces_a_primary_that_is_still_empty() {
     let mut deployment = after_outage("");
     deployment.start_all(0..2);
     deployment.start_sentinels();
-    let primary = &deployment.servers[0];
-    await_that("the wait has ended", || primary.info("tenure_monitors") == "3");
+    await_that("the wait has ended", || deployment[0].info("tenure_monitors") == "3");
     deployment.servers[2].restart();
     await_the_saver_leads(&deployment);
 }
@@ -150,9 +149,8 @@ fn a_primary_that_has_taken_a_write_stays() {
     // The primary is empty again, but a failover would undo this deletion.
     assert_eq!(deployment[0].ask("SET key new; DEL key"), "OK; 1");
     deployment.start_sentinels();
-    let primary = &deployment[0];
-    await_that("all confirm the primary", || primary.info("tenure_monitors") == "3");
-    primary.order("SET key new");
+    deployment[0].await_info("tenure_monitors", "3");
+    deployment[0].order("SET key new");
     assert!(deployment.sentinels.iter().all(|sentinel| !sentinel.log().contains("+sdown master")));
 }
 
@@ -176,12 +174,11 @@ fn durable_shard_after_outage(is_due: impl Fn(&Hosts) -> bool) -> Hosts {
     let lines = "sync-replication yes\nappendonly yes\nappendfsync everysec";
     let sentinel_lines = format!("sentinel down-after-milliseconds {NAME} 2000");
     let mut deployment = Hosts::watched_with(&[Ours; 3], lines, &[Ours; 3], &sentinel_lines).unwrap();
-    let primary = &deployment.servers[0];
-    await_that("all are members", || primary.info("sync_repl_members") == "3");
+    deployment[0].await_info("sync_repl_members", "3");
     await_that("the outage is due", || is_due(&deployment));
-    primary.order("SET key old");
+    deployment[0].order("SET key old");
     end_all(&mut deployment);
-    let directory = deployment.servers[0].file().with_file_name("");
+    let directory = deployment[0].directory();
     std::fs::remove_dir_all(directory.join("appendonlydir")).unwrap();
     std::fs::remove_file(directory.join("sync-set.conf")).unwrap();
     deployment
@@ -227,8 +224,7 @@ fn a_new_sentinel_whose_primary_is_a_replica_finds_the_best_copy() {
             servers[1].order(&servers[0].replicaof());
         }
         servers[0].order(&servers[1].replicaof());
-        let line = format!("sentinel monitor mymaster 127.0.0.1 {} 1", servers[0].port());
-        let sentinel = Server::sentinel(Ours, &line);
+        let sentinel = super::watch(&servers[0], 1, "");
         await_that("the best copy leads", || {
             servers[best].is_primary() && sentinel.named_primary() == Some(servers[best].port())
         });
@@ -239,14 +235,11 @@ fn a_new_sentinel_whose_primary_is_a_replica_finds_the_best_copy() {
 
 #[test]
 fn a_sentinel_opens_a_circle_of_servers_that_it_knows() {
-    let deployment = Hosts::watched_with(&[Ours; 2], "", &[Ours], "").unwrap();
-    let sentinel = &deployment.sentinels[0];
-    sentinel.order(&format!("SENTINEL SET {NAME} down-after-milliseconds 600000"));
+    let deployment = Hosts::watched(&[Ours; 2], &[Ours], "").unwrap();
+    deployment.sentinels[0].order(&format!("SENTINEL SET {NAME} down-after-milliseconds 600000"));
     let [primary, replica] = &deployment.servers[..] else { unreachable!("two were started") };
     assert_eq!(primary.ask("SET key old; WAIT 1 0"), "OK; 1");
     primary.order(&replica.replicaof());
-    await_that("one of them takes writes", || {
-        deployment.servers.iter().any(|server| server.try_ask("SET new 1") == "OK")
-    });
+    await_that("one of them takes writes", || deployment.iter().any(|server| server.try_ask("SET new 1") == "OK"));
     assert!(has_key(primary) && has_key(replica));
 }
