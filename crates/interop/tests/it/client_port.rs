@@ -7,7 +7,7 @@ mod faults;
 mod libraries;
 mod receipts;
 mod shared_settings;
-mod spanning;
+pub(crate) mod spanning;
 
 use std::collections::BTreeSet;
 

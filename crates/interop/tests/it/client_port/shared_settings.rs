@@ -96,8 +96,7 @@ fn a_new_node_gets_no_change_that_the_files_of_the_others_have_replaced() {
 
     // A node with a client port asks for the settings. Any other gets them sent.
     for port in [free_port(), 0] {
-        let config = format!("plain-port {port}\nhz 13\nuser app on >new\nreplicaof 127.0.0.1 {}", server.port());
-        let late = Server::configured(Make::Ours, &config);
+        let late = server.replica(&format!("plain-port {port}\nhz 13\nuser app on >new"));
         await_that("it has the remaining change", || late.ask("CONFIG GET timeout") == "[timeout 200]");
         assert_eq!(late.ask("CONFIG GET hz; AUTH app new"), "[hz 13]; OK");
     }

@@ -12,15 +12,11 @@ use quorate_interop::{Hosts, Talk, shown};
 
 /// Three shards, with `replicas` replicas each. Keys with the tags `{b}`, `{c}` and `{a}` are on the first, the second and the third.
 fn form(replicas: usize, options: &str) -> Hosts {
-    form_with(3, replicas, options)
-}
-
-fn form_with(primaries: usize, replicas: usize, options: &str) -> Hosts {
-    Hosts::with_client_ports(primaries, replicas, &Vec::from_iter(options.split_whitespace()))
+    Hosts::with_client_ports(3, replicas, &Vec::from_iter(options.split_whitespace()))
 }
 
 /// The sum of an INFO field over all nodes.
-fn sum(shards: &Hosts, name: &str) -> u64 {
+pub(crate) fn sum(shards: &Hosts, name: &str) -> u64 {
     shards.running().map(|node| node.figure(name)).sum()
 }
 

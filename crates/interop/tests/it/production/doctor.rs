@@ -25,14 +25,12 @@ fn first_cause(target: &impl Display) -> String {
 /// Repeats the requests, in which `#` is a new number each time, until the first cause has all these parts.
 #[track_caller]
 fn await_cause(target: impl Display, entrance: SocketAddr, requests: &str, parts: &[&str]) {
-    let client = |_, traffic: &Traffic| {
-        while traffic.goes_on() {
-            try_ask(entrance, &requests.replace('#', &traffic.steps().to_string()));
-            traffic.step();
-            std::thread::park_timeout(Duration::from_millis(20));
-        }
+    let client = |number: &mut u64| {
+        try_ask(entrance, &requests.replace('#', &number.to_string()));
+        *number += 1;
+        std::thread::park_timeout(Duration::from_millis(20));
     };
-    Traffic::during(0..1, client, |_| {
+    Traffic::repeating([0], client, |_| {
         await_that(&format!("the first cause has {parts:?}"), || {
             let cause = first_cause(&target);
             parts.iter().all(|part| cause.contains(part))

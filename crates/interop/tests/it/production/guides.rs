@@ -1,7 +1,7 @@
 //! Runs the commands of the guide's pages on operation in a shell, without any variable. The names of hosts, the bucket and the time
 //! are replaced. `page.rs` runs those that need systemd or further hosts, and those of passwords.md.
 
-use quorate_interop::{Hosts, Make, Process, Server, await_that, is_redis_installed, quorate, skip_unless};
+use quorate_interop::{Hosts, Process, Server, await_that, is_redis_installed, quorate, skip_unless};
 
 use super::operator::{await_output, await_said, commands, run, shell, written_for_cli};
 
@@ -38,9 +38,7 @@ fn each_command_for_maintenance_works() {
 fn roles_are_stored_after_a_handover_without_a_cluster() {
     skip_unless!(is_redis_installed());
     let shop = Hosts::empty();
-    let primary = Server::configured(Make::Ours, "");
-    let replica = primary.replica("");
-    replica.await_link();
+    let [primary, replica] = Server::configured_pair("");
     for server in [&primary, &replica] {
         assert_eq!(server.ask("CONFIG SET masterauth SECRET requirepass SECRET"), "OK");
     }

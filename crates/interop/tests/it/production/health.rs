@@ -103,12 +103,17 @@ fn a_missing_successor_and_a_gateway_that_is_cut_off_are_reported() {
 }
 
 #[test]
-fn hosts_start_one_after_the_other_and_a_restarted_one_is_ready_only_with_all_data() {
+fn hosts_start_one_after_the_other_and_are_ready_only_with_a_store_and_all_its_data() {
     let Some(mut shop) = written_for_cli("") else { return };
-    for host in HOSTS {
+    // systemd must go on to start the last host.
+    for host in [1, 2] {
         Systemd::start(&mut shop, host).await_ready();
     }
+    assert!(page(&shop, 1, "/ready").contains("belongs to no cluster yet"));
+    Systemd::start(&mut shop, 3).await_ready();
     let [primary, replica, other] = shop.roles();
+    await_that("the host is ready", || page(&shop, 1, "/ready").contains("is ready"));
+
     shop.kill(replica);
     shop.await_write(primary, "mset a 1 b 2 c 3");
     // Without its files it needs a full sync, which takes a second for each key.
@@ -134,18 +139,6 @@ fn no_unit_gives_up_restarting() {
         let (unit, service) = text.split_once("[Service]").unwrap();
         assert!(unit.contains("\nStartLimitIntervalSec=0\n") && service.contains("\nRestart="), "{unit}");
     }
-}
-
-#[test]
-fn a_host_is_ready_only_when_the_store_has_formed() {
-    let mut shop = written("");
-    let [systemd, _] = [1, 2].map(|host| Systemd::start(&mut shop, host));
-    // systemd must go on to start the last host.
-    systemd.await_ready();
-    assert!(page(&shop, 1, "/ready").contains("belongs to no cluster yet"));
-    shop.start(3);
-    shop.await_health("sync set of 3");
-    await_that("the host is ready", || page(&shop, 1, "/ready").contains("is ready"));
 }
 
 #[test]

@@ -132,24 +132,6 @@ fn many_large_writes_enter_the_log_no_faster_than_the_members_commit() {
     assert!(most_uncommitted < 12 << 20, "{most_uncommitted} bytes");
 }
 
-#[test]
-fn a_replica_leaves_a_long_reply_to_the_primary() {
-    let shop = Hosts::unencrypted();
-    let [_, replica, _] = shop.roles();
-    let mut client = shop.client_at(replica, 6379);
-    let mut node = shop.client_at(replica, 6380);
-    assert_eq!(pipe(&mut client, &["RPUSH", "list", &"v".repeat(10_000)], 200), 200);
-    await_that("the replica answers short reads", || {
-        client.ask("LRANGE list 0 1");
-        node.figure("plain_replica_reads") > 0
-    });
-    let before = node.figure("plain_replica_reads");
-    for _ in 0..5 {
-        assert_eq!(client.ask("LRANGE list 0 -1").len(), 200 * 10_001 + 1);
-    }
-    assert_eq!(node.figure("plain_replica_reads"), before);
-}
-
 const PAGE_BYTES: usize = 200_000;
 
 fn connect(shop: &Hosts, host: usize, port: u16) -> Client {

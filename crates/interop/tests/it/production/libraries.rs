@@ -145,8 +145,15 @@ fn reports(client: &mut quorate_client::Client, version: &str) -> bool {
 }
 
 #[test]
-fn each_way_in_reports_the_version_of_the_directive() {
+fn a_library_finds_all_nodes_of_a_new_store_online_and_the_version_of_the_directive_at_each_way_in() {
     let shop = Hosts::unencrypted();
+    // From version 8 on, rueidis asks CLUSTER SHARDS in place of CLUSTER SLOTS, and forgets the nodes that are not online.
+    await_that("the empty replicas are online", || {
+        let shards = shop.client_at(1, 6380).reply("CLUSTER SHARDS");
+        let nodes = items(&items(&items(&shards)[0])[3]);
+        nodes.iter().filter(|node| fields(node)["health"] == "online").count() == 3
+    });
+
     let proxy = shop.proxy("");
     let mut proxied = proxy.log_in(&shop.password());
     let mut direct = [6379, 6380, 26379, 26380].map(|port| shop.client_at(2, port));
@@ -166,16 +173,4 @@ fn each_way_in_reports_the_version_of_the_directive() {
     // A library reads the version only once, so the first client of a new proxy must get it too.
     let later = shop.proxy("");
     assert!(reports(&mut later.log_in(&shop.password()), "7.2.4"));
-}
-
-/// From version 8 on, rueidis asks CLUSTER SHARDS in place of CLUSTER SLOTS, and forgets the nodes that are not online.
-#[test]
-fn the_empty_replicas_of_a_new_store_are_online() {
-    let shop = Hosts::unencrypted();
-    let mut client = shop.client_at(1, 6380);
-    await_that("three nodes are online", || {
-        let shards = client.reply("CLUSTER SHARDS");
-        let nodes = items(&items(&items(&shards)[0])[3]);
-        nodes.iter().filter(|node| fields(node)["health"] == "online").count() == 3
-    });
 }

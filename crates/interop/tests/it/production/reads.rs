@@ -28,7 +28,7 @@ fn await_local(client: &mut Client, request: &str) {
 }
 
 #[test]
-fn a_replica_answers_only_reads_that_the_primary_need_not_see() {
+fn a_replica_answers_only_short_reads_that_the_primary_need_not_see() {
     let shop = Hosts::unencrypted();
     let [primary, replica, _] = shop.roles();
     let mut at_primary = shop.client_at(primary, 6379);
@@ -37,6 +37,13 @@ fn a_replica_answers_only_reads_that_the_primary_need_not_see() {
     for request in ["GET text", "MGET text missing", "HGETALL hash", "ZRANGE scores 0 -1"] {
         await_local(client, request);
     }
+    client.fill(200, vec![format!("RPUSH list {}", "v".repeat(10_000)); 200]);
+    await_local(client, "LRANGE list 0 1");
+    let before = client.figure("plain_replica_reads");
+    for _ in 0..5 {
+        assert_eq!(client.ask("LRANGE list 0 -1").len(), 200 * 10_001 + 1);
+    }
+    assert_eq!(client.figure("plain_replica_reads"), before, "the primary sends a long reply");
     client.ask(&format!("HSET wide field {0}; SADD names {0}", "v".repeat(100)));
     await_local(client, "HGET wide field");
     for request in ["HGETALL wide", "SMEMBERS names", "PTTL text", "HSCAN hash 0", "TOUCH text"] {

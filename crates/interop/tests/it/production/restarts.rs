@@ -217,13 +217,12 @@ fn lower_limits_cost_no_logged_write() {
     assert!(!shop[replica].log().contains("invalid bulk length"));
 
     shop.kill_all();
-    let path = shop.path(&format!("host{replica}/quorate.conf"));
-    let text = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(&path, format!("{text}cluster-databases 4\n")).unwrap();
+    let text = shop[replica].read("quorate.conf");
+    shop.configure(&format!("host{replica}"), "cluster-databases 4");
     shop.start(replica);
     shop[replica].await_log("Restore the earlier value");
     shop.kill(replica);
-    std::fs::write(&path, text).unwrap();
+    std::fs::write(shop[replica].directory().join("quorate.conf"), text).unwrap();
 
     shop.start_all(1..=3);
     for key in ["bit", "field", "range", "script"] {

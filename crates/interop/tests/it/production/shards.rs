@@ -5,6 +5,8 @@ use quorate_interop::{Hosts, Server, Talk, Traffic, await_that, side_by_side};
 use quorate_stdx::Slots;
 use quorate_stdx::codec::Wire as _;
 
+use crate::client_port::spanning::sum;
+
 /// The keys `b`, `c` and `a` are on the first, the second and the third shard.
 fn durable_shards(options: &[&str]) -> (Hosts, Server) {
     let nodes = Hosts::cluster(3, 1, &[&["--sync-replication", "yes"], options].concat());
@@ -17,17 +19,13 @@ fn clients(nodes: &Hosts, proxy: &Server) -> [Client; 2] {
     [nodes.connect(0), proxy.connect()]
 }
 
-fn transaction_count(nodes: &Hosts) -> u64 {
-    (0..6).map(|node| nodes.figure(node, "plain_spanning_requests")).sum()
-}
-
 #[test]
 fn reads_on_several_shards_need_no_transaction() {
     let (nodes, proxy) = durable_shards(&[]);
     for mut client in clients(&nodes, &proxy) {
         await_that("all shards take writes", || client.ask("SET a 1; SET b 2; SET c 3") == "OK; OK; OK");
         client.ask("DEL d; RPUSH d x");
-        let before = transaction_count(&nodes);
+        let before = sum(&nodes, "plain_spanning_requests");
         assert_eq!(client.ask("MGET a b none c a d"), "[1 2 nil 3 1 nil]");
         assert_eq!(client.ask("EXISTS a b none c a"), "4");
         assert_eq!(client.ask(&["GET a; GET b; MGET c a; LLEN d"; 5].join("; ")), ["1; 2; [3 1]; 1"; 5].join("; "));
@@ -35,7 +33,7 @@ fn reads_on_several_shards_need_no_transaction() {
         assert_eq!(client.ask("INCR a; MGET a b"), "2; [2 2]");
         client.ask("HELLO 3");
         assert_eq!(client.ask("MGET none b c"), "[nil 2 3]");
-        assert_eq!(transaction_count(&nodes), before);
+        assert_eq!(sum(&nodes, "plain_spanning_requests"), before);
     }
 }
 
@@ -82,10 +80,6 @@ const CAUSAL: [&str; 2] = ["--plain-pipeline-order", "causal"];
 /// It changes the shard six times.
 const PIPELINE: &str = "INCR a; INCR b; INCR c; INCR {a}2; INCR {b}2; INCR {c}2; INCR {a}3";
 
-fn open_shares(nodes: &Hosts) -> u64 {
-    nodes.running().map(|node| node.figure("txn_open_shares")).sum()
-}
-
 #[test]
 fn pipelines_with_the_same_keys_need_no_transaction() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
@@ -93,7 +87,7 @@ fn pipelines_with_the_same_keys_need_no_transaction() {
     for mut client in clients(&nodes, &proxy) {
         await_that("it reaches all shards", || client.ask("GET a; GET b; GET c") == "0; 0; 0");
     }
-    let before = transaction_count(&nodes);
+    let before = sum(&nodes, "plain_spanning_requests");
     side_by_side((0..2).flat_map(|_| clients(&nodes, &proxy)), |mut client| {
         for _ in 0..20 {
             client.ask(PIPELINE);
@@ -103,8 +97,8 @@ fn pipelines_with_the_same_keys_need_no_transaction() {
         let replies = client.ask("SET {a}s x; INCRBY b 0; LPUSH c x; DEL {a}s; SETNX {b}2 x; INCRBY {c}2 0; GET {a}3");
         assert!(replies.starts_with("OK; 80; WRONGTYPE") && replies.ends_with("; 1; 0; 80; 80"), "{replies}");
     }
-    assert_eq!(transaction_count(&nodes), before);
-    await_that("all shares have ended", || open_shares(&nodes) == 0);
+    assert_eq!(sum(&nodes, "plain_spanning_requests"), before);
+    await_that("all shares have ended", || sum(&nodes, "txn_open_shares") == 0);
 }
 
 #[test]
@@ -134,10 +128,9 @@ fn a_client_that_has_seen_a_write_of_a_pipeline_sees_the_earlier_ones() {
 #[test]
 fn simple_transactions_need_no_coordinator_and_have_one_time() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
-    let steps = || nodes.running().map(|node| node.figure("txn_tried_commands")).sum::<u64>();
     for mut client in clients(&nodes, &proxy) {
         await_that("it reaches all shards", || client.ask("MSET a 0 b 0 c 0; GET a; GET b; GET c") == "OK; 0; 0; 0");
-        let before = steps();
+        let before = sum(&nodes, "txn_tried_commands");
         assert_eq!(client.ask("MSET a 1 d 2 b 3 a 4; MGET a b d; UNLINK a none b a"), "OK; [4 3 2]; 2");
         let replies = client.ask("MULTI; INCR a; LPUSH c x; DEL a c; MSET a 5 b 6; INCR b; EXEC");
         assert!(replies.contains("[1 WRONGTYPE") && replies.ends_with(" 2 OK 7]"), "{replies}");
@@ -145,7 +138,7 @@ fn simple_transactions_need_no_coordinator_and_have_one_time() {
             client.ask("MULTI; PEXPIRE a 900000; PEXPIRE b 900000; EXEC");
             assert_eq!(client.ask("PEXPIRETIME a"), client.ask("PEXPIRETIME b"));
         }
-        assert_eq!(steps(), before);
+        assert_eq!(sum(&nodes, "txn_tried_commands"), before);
         assert!(client.ask("MSET a 1 b").starts_with("ERR wrong number"));
     }
 }
@@ -179,7 +172,7 @@ fn stall_third_shard(nodes: &Hosts, writer: &mut Client) -> usize {
     await_that("it reaches all shards", || writer.ask("GET a; GET b; GET c") == "0; 0; 0");
     let ports = [3, 4, 5].map(|node| nodes.node(node).figure("master_port"));
     let replica = 3 + ports.iter().position(|port| *port == u64::from(nodes.node(2).port())).unwrap();
-    await_that("the earlier shares have ended", || open_shares(nodes) == 0);
+    await_that("the earlier shares have ended", || sum(nodes, "txn_open_shares") == 0);
     nodes.signal(replica, "STOP");
     replica
 }
@@ -244,7 +237,7 @@ fn the_shards_finish_the_pipeline_of_a_dead_proxy() {
     assert_eq!(reader.ask("GET b; GET c; GET {b}2; GET {c}2"), "1; 1; 1; 1");
     // Owners keep the replies for twice this time.
     assert_eq!(reader.ask("CONFIG SET plain-wait-limit 1000"), "OK");
-    await_that("all shares have ended", || open_shares(&nodes) == 0);
+    await_that("all shares have ended", || sum(&nodes, "txn_open_shares") == 0);
 }
 
 #[test]
@@ -281,7 +274,7 @@ fn the_shards_finish_the_transaction_of_a_dead_proxy_at_one_time() {
     assert_eq!(nodes.node(0).connect().ask("DEBUG RELOAD"), "OK");
     let times = ["a", "b", "c"].map(|key| reader.ask(&format!("PEXPIRETIME {key}")));
     assert!(times.iter().all(|time| *time == times[0]), "{times:?}");
-    await_that("no slot stays locked", || nodes.running().all(|node| node.figure("txn_locked_slots") == 0));
+    await_that("no slot stays locked", || sum(&nodes, "txn_locked_slots") == 0);
 }
 
 #[test]

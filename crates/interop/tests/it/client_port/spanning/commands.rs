@@ -72,8 +72,8 @@ fn digest(shards: &Hosts, script: &str) -> String {
 }
 
 #[test]
-fn a_script_has_the_same_time_on_all_shards() {
-    let shards = form(0, "");
+fn a_script_has_the_same_time_on_all_shards_and_sees_all_or_none_of_the_keys_and_fields_that_expire_together() {
+    let shards = form(0, "--hz 100");
     let script = format!(
         "local time, left = redis.call('TIME'), {{}}
          for i, key in ipairs(ARGV) do
@@ -87,13 +87,7 @@ fn a_script_has_the_same_time_on_all_shards() {
     // This opens the connections between the nodes.
     client.order("MSET a 0 b 0 c 0");
     assert_eq!(eval(&mut client, &script, "0 b c a"), "[900000 900000 900000]");
-}
 
-#[test]
-fn a_script_sees_all_or_none_of_the_keys_and_fields_that_expire_together() {
-    let shards = form(0, "--hz 100");
-    let mut client = shards.connect(0);
-    client.order("MSET a 0 b 0 c 0");
     let look = format!(
         "local seen = 0 for _, key in ipairs(ARGV) do seen = seen + redis.call('HEXISTS', key, 'f') {COMPUTE} end return seen"
     );

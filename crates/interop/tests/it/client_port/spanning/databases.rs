@@ -30,18 +30,16 @@ fn transactions_and_scripts_see_the_keys_of_all_shards_and_their_own_changes() {
 #[test]
 fn flushall_and_swapdb_take_effect_on_all_shards_at_one_instant_and_reach_the_replicas() {
     let shards = form(1, "--cluster-databases 2");
-    let reader = |_, traffic: &Traffic| {
-        let mut client = shards.connect(1);
-        let reads = std::iter::repeat_with(|| client.ask("mget k{a} k{b} k{c}")).take_while(|_| traffic.goes_on());
-        reads.filter(|read| read.contains("nil") && read.contains('1')).count()
+    let read = |client: &mut Client| {
+        let values = client.ask("mget k{a} k{b} k{c}");
+        assert!(!(values.contains("nil") && values.contains('1')), "a read sees a part of the keys: {values}");
     };
-    let seen = Traffic::during(0..1, reader, |_| {
+    Traffic::repeating([shards.connect(1)], read, |_| {
         let mut client = shards.connect(0);
         for order in ["flushall", "swapdb 0 1"].repeat(10) {
             say(&mut client, &format!("mset k{{a}} 1 k{{b}} 1 k{{c}} 1; {order}"));
         }
     });
-    assert_eq!(seen, [0], "no read sees a part of the keys");
     for replica in shards.running().skip(3) {
         await_data("the replica has swapped too", || {
             let databases = replica.ask("INFO keyspace");
@@ -85,7 +83,7 @@ fn a_flush_of_the_target_ends_a_migration_instead_of_losing_its_keys() {
     for (count, (name, flush)) in (1..).zip(flushes) {
         let _importer = import(&shards, name, "a", 1);
         target.order(flush);
-        assert_eq!(say(&mut target.connect(), "cluster getslotmigrations").matches("failed").count(), count, "{flush}");
+        assert_eq!(target.ask("cluster getslotmigrations").matches("failed").count(), count, "{flush}");
     }
     assert_eq!(say(&mut client, "get 0{a}"), "1");
 }
@@ -98,7 +96,7 @@ fn the_cleanup_after_a_failed_migration_spares_the_keys_of_the_next_attempt() {
     let fail = |importer: Client, failed: usize| {
         drop(importer);
         await_that("the migration fails", || {
-            say(&mut target.connect(), "cluster getslotmigrations").matches("failed").count() == failed
+            target.ask("cluster getslotmigrations").matches("failed").count() == failed
         });
     };
     // The cleanups run in turn. The first one keeps the second back, and the third shows that both are done.

@@ -8,16 +8,17 @@ mod requests;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Hosts, Make, Server, Traffic, await_data, await_that, pause, setting, shown};
+use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_data, await_that, pause, setting, shown};
 use quorate_stdx::Rng;
 
-use super::{Words, exchange, form_with, pipeline, sum, words};
+use super::{Words, exchange, pipeline, sum, words};
 
 /// Requests of one seed. Each seed begins with the same data.
 const SESSION: u64 = 1000;
 /// Returns the fields of a hash that expire, and keeps them. A digest has their times, which no two servers share.
 const PERSIST_FIELDS: &str = "local all = {} for n = 1, 99 do \
     if (redis.pcall('hpersist', KEYS[1], 'fields', 1, n)[1] or 0) > 0 then all[#all + 1] = n end end return all";
+const SETTINGS: [&str; 4] = ["--cluster-databases", "16", "--enable-debug-command", "yes"];
 const HOUR_MS: i64 = 3_600_000;
 
 /// A client of a gateway, and one of Redis with the same settings.
@@ -48,8 +49,7 @@ impl Pair {
 
     /// Compares the messages that two subscribers have got since the last call. Only each channel has an order.
     fn compare_messages(&mut self, place: &str) {
-        self.redis.push(&["ping"]);
-        self.redis.flush().unwrap();
+        self.redis.send("ping");
         let parts = |reply: Reply| match reply {
             Reply::Array(items) => Vec::from_iter(items.iter().map(shown)),
             other => panic!("{place}: {other:?}"),
@@ -119,9 +119,9 @@ fn play(seed: u64, gateways: &mut [Pair], [subscribers, operator]: &mut [Pair; 2
     count
 }
 
-fn behaves_like_redis(primaries: usize, options: &str) -> Option<Hosts> {
+fn behaves_like_redis(primaries: usize, options: &[&str]) -> Option<Hosts> {
     let redis = Server::of(Make::Redis88, &["--enable-debug-command", "yes"])?;
-    let shards = form_with(primaries, 1, &format!("--cluster-databases 16 --enable-debug-command yes {options}"));
+    let shards = Hosts::with_client_ports(primaries, 1, &[&SETTINGS, options].concat());
     let all = Vec::from_iter(shards.running());
     let (leaders, replicas) = all.split_at(primaries);
     let skew = |hours: i64| {
@@ -166,13 +166,13 @@ fn behaves_like_redis(primaries: usize, options: &str) -> Option<Hosts> {
 
 #[test]
 fn one_shard_is_one_redis_and_coordinates_nothing() {
-    let Some(shards) = behaves_like_redis(1, "") else { return };
+    let Some(shards) = behaves_like_redis(1, &[]) else { return };
     assert_eq!(sum(&shards, "txn_tried_commands"), 0);
 }
 
 #[test]
 fn three_shards_are_one_redis() {
-    for options in ["", "--sync-replication yes --plain-pipeline-order causal"] {
+    for options in [&[][..], &["--sync-replication", "yes", "--plain-pipeline-order", "causal"]] {
         let Some(shards) = behaves_like_redis(3, options) else { return };
         assert!(sum(&shards, "txn_committed") > 100);
         await_that("no slot is locked", || sum(&shards, "txn_locked_slots") == 0);

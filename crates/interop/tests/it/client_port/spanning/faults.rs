@@ -181,25 +181,17 @@ fn simple_transactions_on_all_shards_stay_atomic_while_they_contend() {
 fn bgsave_on_the_plain_port_saves_one_instant_of_all_shards() {
     let shards = form(0, "");
     let tally = Tally::default();
-    let mut client = shards.connect(0);
-    let mut rng = Rng::new(1);
-    say(&mut client, &format!("mset count 0 {} 100", ACCOUNTS.join(" 100 ")));
-    std::thread::scope(|scope| {
+    say(&mut shards.connect(0), &format!("mset count 0 {} 100", ACCOUNTS.join(" 100 ")));
+    let work = |(client, rng): &mut (Client, Rng)| transfer(client, rng, &tally).unwrap();
+    Traffic::repeating([(shards.connect(0), Rng::new(1))], work, |traffic| {
         let mut saver = shards.connect(1);
-        for _ in 0..5 {
-            transfer(&mut client, &mut rng, &tally).unwrap();
-        }
-        let saving = scope.spawn(move || {
-            // On a busy machine, an attempt may lose its locks after a shard has begun. The next one finds that save, and says so.
-            await_that("the save begins", || match say(&mut saver, "bgsave").as_str() {
-                "Background saving started" => true,
-                "ERR Background save already in progress" => false,
-                other => panic!("{other}"),
-            });
+        traffic.await_steps(5);
+        // On a busy machine, an attempt may lose its locks after a shard has begun. The next one finds that save, and says so.
+        await_that("the save begins", || match say(&mut saver, "bgsave").as_str() {
+            "Background saving started" => true,
+            "ERR Background save already in progress" => false,
+            other => panic!("{other}"),
         });
-        while !saving.is_finished() {
-            transfer(&mut client, &mut rng, &tally).unwrap();
-        }
     });
     shards
         .await_all("each has saved", |node| node.figure("rdb_bgsave_in_progress") == 0 && node.figure("rdb_saves") > 0);

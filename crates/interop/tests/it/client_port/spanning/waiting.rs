@@ -56,15 +56,12 @@ fn clients_that_block_on_several_shards_get_each_element_once(shards: &Hosts) {
 }
 
 fn a_reader_of_groups_on_several_shards_hears_at_once_that_a_stream_is_gone(shards: &Hosts) {
-    let mut reader = shards.connect(0);
     let mut other = shards.connect(1);
     for removal in ["del s{a}", "flushall"] {
         // Its wait is renewed after a second, which would show the loss too.
         await_that("the reader is woken within its timeout", || {
             say(&mut other, "xgroup create s{a} g $ mkstream; xgroup create s{b} g $ mkstream");
-            let runs = sum(shards, "txn_committed");
-            reader.send("xreadgroup group g c block 900 streams s{a} s{b} > >");
-            await_that("it has found nothing", || sum(shards, "txn_committed") > runs);
+            let mut reader = block(shards, 0, "xreadgroup group g c block 900 streams s{a} s{b} > >");
             for _ in 0..25 {
                 quorate_interop::pause();
             }

@@ -62,32 +62,29 @@ fn greedy_clients_are_refused_within_the_limit_and_the_others_get_no_error() {
 
 #[test]
 fn a_host_never_holds_the_replies_to_all_clients_of_a_proxy() {
-    require_paced_replies(900, 60_000);
-    require_paced_replies(200, 1_000_000);
-}
+    for (client_count, reply_len) in [(900, 60_000), (200, 1_000_000)] {
+        let shop = Hosts::unencrypted();
+        let [primary, ..] = shop.roles();
+        let proxy = shop.proxy("--wait-limit 30s");
+        let page = "x".repeat(reply_len);
+        assert_eq!(proxy.log_in(&shop.password()).ask_words(&["SET", "page", &page]), "OK");
+        let mut clients = Vec::from_iter((0..client_count).map(|_| raw_client(&shop, &proxy)));
+        let host = shop[primary].pid();
+        let peak_before = memory_of(host, "VmHWM");
 
-fn require_paced_replies(client_count: usize, reply_len: usize) {
-    let shop = Hosts::unencrypted();
-    let [primary, ..] = shop.roles();
-    let proxy = shop.proxy("--wait-limit 30s");
-    let page = "x".repeat(reply_len);
-    assert_eq!(proxy.log_in(&shop.password()).ask_words(&["SET", "page", &page]), "OK");
-    let mut clients = Vec::from_iter((0..client_count).map(|_| raw_client(&shop, &proxy)));
-    let host = shop[primary].pid();
-    let peak_before = memory_of(host, "VmHWM");
-
-    // The proxy then finds all requests at once.
-    proxy.signal("-STOP");
-    for client in &mut clients {
-        client.say("GET page");
+        // The proxy then finds all requests at once.
+        proxy.signal("-STOP");
+        for client in &mut clients {
+            client.say("GET page");
+        }
+        proxy.signal("-CONT");
+        let reply = format!("${}\r\n{page}\r\n", page.len());
+        for client in &mut clients {
+            client.expect(&reply);
+        }
+        let growth = memory_of(host, "VmHWM") - peak_before;
+        assert!(growth < 48 << 20, "{client_count} clients: {growth} bytes");
     }
-    proxy.signal("-CONT");
-    let reply = format!("${}\r\n{page}\r\n", page.len());
-    for client in &mut clients {
-        client.expect(&reply);
-    }
-    let growth = memory_of(host, "VmHWM") - peak_before;
-    assert!(growth < 48 << 20, "{client_count} clients: {growth} bytes");
 }
 
 #[test]
