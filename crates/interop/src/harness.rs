@@ -16,7 +16,7 @@
 pub(crate) mod deployment;
 mod disk;
 pub mod fault;
-pub(crate) mod hardware;
+mod hardware;
 pub(crate) mod health;
 pub(crate) mod journal;
 mod lan;

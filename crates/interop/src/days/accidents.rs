@@ -11,7 +11,6 @@ use super::site::{Done, Interruption, NODE_TIMEOUT, Site};
 use crate::drawing::one_of;
 use crate::harness::deployment::{Role, SERVER_PORT};
 use crate::harness::fault::{Fault, partition};
-use crate::harness::hardware::HUNG_SYNC;
 use crate::router::Discovery;
 
 /// How long a quick accident lasts. It is too short for a failover.
@@ -65,23 +64,16 @@ impl Site {
         Ok(())
     }
 
-    pub(super) fn delay_syncs(&self, hosts: &[usize], delay: Duration) {
-        self.note(format!("# Left out: each fsync of the hosts {hosts:?} takes {delay:?} longer."));
-        for host in hosts {
-            self.deployment.hardware[*host].delay(delay);
-        }
-    }
-
     /// snapshots.md: a server takes a snapshot, which the operator moves away. Meanwhile its disk is slow, or all are.
     pub(super) fn slow_disk(&mut self, step: Step) -> Done {
         let server = self.target(step, true)?;
         let hosts = if step.is_quick() { vec![server] } else { self.deployment.all() };
-        self.delay_syncs(&hosts, SLOW_SYNC);
+        self.deployment.cause_all(hosts.into_iter().map(|host| Fault::SlowDisk(host, SLOW_SYNC)))?;
         self.wait("a server begins a snapshot", |site| site.deployment.order(server, "BGSAVE"))?;
         self.wait_out(NODE_TIMEOUT)?;
         // On a slow disk, automatic rewrites may follow each other without a pause.
         self.await_none_of(server, &["rdb_bgsave_in_progress"])?;
-        self.delay_syncs(&hosts, Duration::ZERO);
+        self.deployment.mend()?;
         self.await_persistence(server)?;
         Ok(self.deployment.remove_files(server, |name| name == "dump.rdb" && !self.model.has(Setting::Rdb))?)
     }
@@ -92,7 +84,7 @@ impl Site {
         }
         let host = self.target(step, false)?;
         let replicas = self.heal()?.remove(&host);
-        self.delay_syncs(&[host], HUNG_SYNC);
+        self.deployment.cause(&Fault::HungDisk(host))?;
         self.wait_out(NODE_TIMEOUT)?;
         // Such a primary can't answer writes.
         if let Some(replicas) = replicas.filter(|_| self.model.has(Setting::Always)) {
@@ -103,24 +95,21 @@ impl Site {
                 self.await_successor(&replicas)?;
             }
         }
-        self.delay_syncs(&[host], Duration::ZERO);
-        Ok(())
+        Ok(self.deployment.mend()?)
     }
 
     /// The Sentinels try to save their state for longer than a client waits. Their primary is healthy, and must go on.
     fn hang_disks_of_sentinels(&mut self) -> Done {
-        let sentinels = self.deployment.sentinels();
-        self.delay_syncs(&sentinels, HUNG_SYNC);
-        for host in &sentinels {
+        self.deployment.cause_all(self.deployment.sentinels().into_iter().map(Fault::HungDisk))?;
+        for host in self.deployment.sentinels() {
             // The reply may wait for the disk.
-            self.deployment.with_client(*host, |client| {
+            self.deployment.with_client(host, |client| {
                 client.push(&["SENTINEL", "FLUSHCONFIG"]);
                 client.flush().and_then(|()| client.receive_within(MOMENT))
             });
         }
         self.wait_out(LIMITS.reply + NODE_TIMEOUT / 2)?;
-        self.delay_syncs(&sentinels, Duration::ZERO);
-        Ok(())
+        Ok(self.deployment.mend()?)
     }
 
     fn set_clock(&self, host: usize, seconds: i64) {

@@ -212,8 +212,7 @@ impl Site {
     pub(super) fn load_functions(&mut self) -> Done {
         let request = ["FUNCTION", "LOAD", "REPLACE", LIBRARY];
         for host in if self.model.has(Setting::Functions) { self.deployment.primaries() } else { Vec::new() } {
-            self.note(format!("cli {host} {}", quoted(request)));
-            self.wait("a primary loads functions", |site| site.deployment.say_words(host, &request))?;
+            self.wait("a primary loads functions", |site| site.deployment.order_words(host, &request))?;
         }
         Ok(())
     }
@@ -253,8 +252,10 @@ impl Site {
         oracles::evictions(sum("used_memory_dataset"), sum("evicted_keys")).map_or(Ok(()), Err)
     }
 
-    /// Judges the data, and what clients have noticed, after a step.
+    /// Waits until all works again after a step. Then judges the data, and what clients have noticed.
     pub(super) fn judge_step(&mut self, promise: Promise, begun: Instant) -> Done {
+        self.settle()?;
+        self.await_clients()?;
         let writes = std::mem::take(&mut self.clients.ledger.lock().writes);
         let mut notices = std::mem::take(&mut self.clients.ledger.lock().notices);
         // This comes later, so that it has the key of each of these writes.

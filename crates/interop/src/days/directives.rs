@@ -49,7 +49,7 @@ pub(super) struct Process<'a> {
     pub(super) is_quorate: bool,
     /// Whether it runs the last release, which lacks some directives.
     pub(super) is_released: bool,
-    pub(super) name: &'a str,
+    pub(super) name: String,
     pub(super) port: u16,
     pub(super) password: &'a str,
     /// The directory with the certificates.

@@ -267,9 +267,7 @@ impl Site {
     }
 
     pub(super) fn reload_certificate(&mut self) -> Done {
-        let certificate = self.file("node.crt");
-        let key = self.file("node.key");
-        let line = format!("CONFIG SET tls-cert-file {} tls-key-file {}", certificate.display(), key.display());
+        let line = format!("CONFIG SET tls-cert-file {} tls-key-file {}", self.path("node.crt"), self.path("node.key"));
         let (_, others) = self.sentinels_and_others();
         for host in others {
             self.order(host, &line)?;

@@ -182,16 +182,12 @@ fn take(site: &mut Site, step: Step, day: &Day) -> Done {
     }
     site.heal()?;
     site.clear_set_aside(step)?;
-    site.settle()?;
-    site.await_clients()?;
     site.judge_step(promise, begun)?;
     site.has_accident = false;
     site.was_interrupted = false;
     if is_cut_due {
         let cut = Step { action: Action::Partition, pick: 0, accident: None };
         site.judge_survival(step)?;
-        site.settle()?;
-        site.await_clients()?;
         site.judge_step(site.model.promise(cut), begun)?;
     }
     Ok(())

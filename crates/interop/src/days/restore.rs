@@ -1,7 +1,6 @@
 //! Takes a backup and restores it, with the steps of docs/snapshots.md. The application is stopped meanwhile.
 
 use std::fs;
-use std::path::Path;
 
 use super::day::Setting;
 use super::directives::ADMIN;
@@ -13,25 +12,21 @@ impl Site {
         let gate = self.clients.crew.gate.clone();
         let _closed = gate.write();
         self.await_replicas()?;
-        let backup = self.file("backup");
-        self.shell(&["rm", "-rf", &self.path("backup")])?;
-        self.shell(&["mkdir", &self.path("backup")])?;
+        let backup = self.path("backup");
+        self.shell(&["rm", "-rf", &backup])?;
+        self.shell(&["mkdir", &backup])?;
         self.old_directories.clear();
         if self.model.topology.is_cluster() { self.restore_cluster(&backup) } else { self.restore_primary(&backup) }
     }
 
-    fn copy_file(&self, from: &Path, to: &Path) -> Done {
-        self.shell(&["cp", &from.to_string_lossy(), &to.to_string_lossy()])
-    }
-
-    fn restore_primary(&mut self, backup: &Path) -> Done {
+    fn restore_primary(&mut self, backup: &str) -> Done {
         let (primary, replicas) = self.heal()?.pop_first().unwrap_or_default();
-        let snapshot = self.deployment.data(primary).join("dump.rdb");
-        let copy = backup.join("dump.rdb");
+        let snapshot = self.deployment.data(primary).join("dump.rdb").display().to_string();
+        let copy = format!("{backup}/dump.rdb");
         self.await_persistence(primary)?;
         self.order(primary, "BGSAVE")?;
         self.await_persistence(primary)?;
-        self.copy_file(&snapshot, &copy)?;
+        self.shell(&["cp", &snapshot, &copy])?;
         self.order(primary, "FLUSHALL")?;
         for host in self.deployment.servers() {
             self.order(host, "CONFIG REWRITE")?;
@@ -41,7 +36,7 @@ impl Site {
             self.stop(hosts)?;
         }
         self.deployment.remove_files(primary, |_| true)?;
-        self.copy_file(&copy, &snapshot)?;
+        self.shell(&["cp", &copy, &snapshot])?;
         let has_log = self.model.has(Setting::Everysec) || self.model.has(Setting::Always);
         self.edit(primary, "appendonly", "no")?;
         self.start(&[primary])?;
@@ -58,9 +53,9 @@ impl Site {
         self.start(&sentinels)
     }
 
-    fn restore_cluster(&mut self, backup: &Path) -> Done {
+    fn restore_cluster(&mut self, backup: &str) -> Done {
         let entry = self.entry(usize::MAX);
-        self.tool(&format!("cluster backup {entry} {}", backup.display()))?;
+        self.tool(&format!("cluster backup {entry} {backup}"))?;
         let hosts = self.deployment.all();
         for host in &hosts {
             self.deployment.kill(*host);
@@ -79,9 +74,8 @@ impl Site {
             let host = self.provide(Role::Separate, 0)?;
             self.deployment.nodes.insert(host, (Role::Separate, Program::Quorate(self.builds.server.clone())));
             // The names of the snapshots contain node IDs, which differ in each run.
-            let directory = backup.display();
             let snapshot = self.deployment.data(host).join("dump.rdb");
-            self.note(format!("cp \"$(ls {directory}/*.rdb | sed -n {}p)\" {}", index + 1, snapshot.display()));
+            self.note(format!("cp \"$(ls {backup}/*.rdb | sed -n {}p)\" {}", index + 1, snapshot.display()));
             fs::copy(file, snapshot).map_err(|error| error.to_string())?;
             // The tool needs a client port of the source. MIGRATE uses TLS only with `tls-cluster`.
             let mut source = self.deployment.endpoint(host);

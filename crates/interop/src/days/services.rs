@@ -178,19 +178,15 @@ impl Site {
             let service = format!("{name}{shard}");
             let ip = address.ip();
             let port = address.port();
-            let data = self.file(&service);
-            let file = self.file(&format!("{service}.conf"));
-            let name = &self.deployment.name(self.deployment.client_host());
-            let role = Role::Server;
-            let password = &self.password;
-            let directory = self.deployment.path();
-            let lines =
-                Process { model, role, is_quorate: true, is_released: false, name, port, password, directory }.lines();
+            let data = self.path(&service);
+            let file = format!("{data}.conf");
+            let beside = self.process(self.deployment.client_host());
+            let lines = Process { model, role: Role::Server, is_quorate: true, port, ..beside }.lines();
             let cluster = if shards > 1 { "cluster-enabled yes\n" } else { "" };
-            let text = format!("port {port}\nbind {ip}\nprotected-mode no\ndir {}\n{cluster}{lines}", data.display());
+            let text = format!("port {port}\nbind {ip}\nprotected-mode no\ndir {data}\n{cluster}{lines}");
             self.note(format!("mkdir {service}; cat > {service}.conf <<END\n{text}END"));
             fs::create_dir(data).and_then(|()| fs::write(&file, text)).map_err(|error| error.to_string())?;
-            self.serve(&service, &format!("server {}", file.display()))?;
+            self.serve(&service, &format!("server {file}"))?;
         }
         self.note("sleep 1");
         for shard in 0..target.seeds.len() {

@@ -151,9 +151,7 @@ impl Site {
     pub(super) fn fill_disks(&mut self, step: Step) -> Done {
         let gateway = self.target(step, true)?;
         self.schedule_destruction(step, DANGER_TIME)?;
-        for host in step.rotate(self.deployment.servers()) {
-            self.deployment.cause(&Fault::FullDisk(host))?;
-        }
+        self.deployment.cause_all(step.rotate(self.deployment.servers()).into_iter().map(Fault::FullDisk))?;
         // Small writes still fit into the last block of a file.
         let large = ["SET".to_owned(), key(0, "filling"), "x".repeat(200_000)];
         self.demand_of_all_hosts("full disks refuse writes", |site| match site.connect_plain(gateway)?.call(&large) {

@@ -171,13 +171,9 @@ impl Site {
         matches!(program, Some(Program::Quorate(path)) if Some(path) == self.builds.release.as_ref())
     }
 
-    pub(super) fn file(&self, name: &str) -> PathBuf {
-        self.deployment.path().join(name)
-    }
-
-    /// The same as an argument of a program.
+    /// A file of the day, as an argument of a program.
     pub(super) fn path(&self, name: &str) -> String {
-        self.file(name).display().to_string()
+        self.deployment.path().join(name).display().to_string()
     }
 
     /// Adds a line to the shell script of the day.
@@ -204,7 +200,7 @@ impl Site {
         let names = vec![self.deployment.name(self.deployment.client_host())];
         authority.issue_with_life("link", names, life);
         for name in ["ca.crt", "node.crt", "node.key", "link.crt", "link.key"] {
-            fs::copy(authority.file(name), self.file(name)).map_err(|error| format!("{name}: {error}"))?;
+            fs::copy(authority.file(name), self.path(name)).map_err(|error| format!("{name}: {error}"))?;
         }
         Ok(())
     }
@@ -253,20 +249,22 @@ impl Site {
         [of_servers, of_sentinels, of_links].into_iter().flatten().collect()
     }
 
+    pub(super) fn process(&self, host: usize) -> Process<'_> {
+        Process {
+            model: &self.model,
+            role: self.deployment.role(host),
+            is_quorate: self.is_quorate(host),
+            is_released: self.is_released(host),
+            name: self.deployment.name(host),
+            port: self.deployment.address(host).port(),
+            password: &self.password,
+            directory: self.deployment.path(),
+        }
+    }
+
     /// Writes a new configuration file for a process that joins `primary`.
     pub(super) fn configure(&mut self, host: usize, primary: usize) -> Done {
-        let name = self.deployment.name(host);
-        let directory = self.deployment.path().to_owned();
-        let role = self.deployment.role(host);
-        let is_quorate = self.is_quorate(host);
-        let is_released = self.is_released(host);
-        let model = &self.model;
-        let password = &self.password;
-        let port = self.deployment.address(host).port();
-        let lines =
-            Process { model, role, is_quorate, is_released, name: &name, port, password, directory: &directory }
-                .lines();
-        Ok(self.deployment.configure(host, primary, &lines)?)
+        Ok(self.deployment.configure(host, primary, &self.process(host).lines())?)
     }
 
     /// Replaces a directive in a configuration file.
@@ -452,7 +450,7 @@ impl Site {
     /// Runs a tool on the clients' host. Returns its exit status and its output; no status if it did not end in time.
     pub(super) fn run_tool(&mut self, line: &str) -> Done<(Option<i32>, String)> {
         let failed = |error: std::io::Error| format!("can't run quorate {line}: {error}");
-        let path = self.file("tool.out");
+        let path = self.path("tool.out");
         let deployment = &self.deployment;
         let mut command = deployment.command(self.builds.server.as_os_str());
         command.args(self.tool_words(line)).envs(self.passwords(&self.deployment.directory.get().login));

@@ -47,9 +47,7 @@ impl Site {
         if let Some((mistake, _)) = &commands {
             self.order(primary, mistake)?;
         }
-        for fault in self.faults(manner, primary, &replicas) {
-            self.deployment.cause(&fault)?;
-        }
+        self.deployment.cause_all(self.faults(manner, primary, &replicas))?;
         self.note("sleep 30");
         self.sleep(3 * NODE_TIMEOUT)?;
         self.judge_page(since)?;
@@ -57,7 +55,7 @@ impl Site {
             let text = format!("writes fail after {manner:?}, but status does not say down");
             self.violations.push(Violation { oracle: Oracle::Status, text });
         }
-        self.deployment.mend()?;
+        self.deployment.mend_noticed()?;
         commands.map_or(Ok(()), |(_, remedy)| self.order(primary, &remedy))
     }
 

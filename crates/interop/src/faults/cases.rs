@@ -63,6 +63,8 @@ pub(super) const REPLICA: usize = 3;
 const CLIENTS: usize = 7;
 /// The size of a clock's jump, in seconds.
 const JUMP: i64 = 3600;
+/// Two such delays fit into a client's timeout.
+const SLOW_SYNC: Duration = Duration::from_millis(80);
 const SYNCS_ALWAYS: &str = "appendonly yes\nappendfsync always\n";
 const ALL_VOTE: &str = "cluster-vote always\n";
 
@@ -101,7 +103,7 @@ pub const SENTINEL_CASES: [Case; 15] = [
     .keeps_primary(),
     sentinel("partition-replica", "a replica is cut off", || vec![isolate(&[1])]).keeps_primary(),
     sentinel("slow-disk", "each fsync of the primary takes 80 ms longer, with appendfsync always", || {
-        vec![SlowDisk(0)]
+        vec![SlowDisk(0, SLOW_SYNC)]
     })
     .with(SYNCS_ALWAYS)
     .keeps_primary(),
@@ -131,9 +133,11 @@ pub const CLUSTER_CASES: [Case; 17] = [
     cluster("deaf-replica", "packets from a primary to its replica are lost", || vec![Cut(vec![(0, REPLICA)])])
         .keeps_primary(),
     cluster(EARLY, "like partition, as soon as a new cluster accepts writes", || vec![isolate(&[0])]),
-    cluster("slow-disk", "each fsync of a primary takes 80 ms longer, with appendfsync always", || vec![SlowDisk(0)])
-        .with(SYNCS_ALWAYS)
-        .keeps_primary(),
+    cluster("slow-disk", "each fsync of a primary takes 80 ms longer, with appendfsync always", || {
+        vec![SlowDisk(0, SLOW_SYNC)]
+    })
+    .with(SYNCS_ALWAYS)
+    .keeps_primary(),
     cluster(
         "clock-jump",
         "like partition, and the primary's clock jumps back by an hour, and that of its replica forward",

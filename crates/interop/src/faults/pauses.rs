@@ -185,9 +185,7 @@ impl Trial {
         std::thread::sleep(self.idleness + Duration::from_millis(500 + phase));
         let before = deployment.count_in_logs(FAILOVER);
         let mut since = Instant::now();
-        for fault in &faults {
-            deployment.cause(fault)?;
-        }
+        deployment.cause_all(faults)?;
         if !self.idleness.is_zero() {
             since = Instant::now();
             clients = start_clients(&deployment, &survivors)?;
@@ -195,7 +193,7 @@ impl Trial {
         outlast(&deployment, failure, self, primary)?;
         await_more(&clients, &deployment, 10)?;
         clients.finish();
-        deployment.mend()?;
+        deployment.mend_noticed()?;
         deployment.await_that("the deployment has recovered", || deployment.check_shards().is_ok())?;
         Ok(Pause {
             failure,

@@ -175,7 +175,7 @@ impl Case {
             }
             std::thread::sleep(Duration::from_millis(100));
         }
-        deployment.mend()?;
+        deployment.mend_noticed()?;
         let undone = Instant::now();
         deployment.await_that("the deployment has recovered", || deployment.check_roles().is_ok())?;
         let healed = undone.elapsed();

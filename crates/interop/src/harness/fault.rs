@@ -8,10 +8,8 @@ use quorate_stdx::Rng;
 use rustix::process::Signal;
 
 use super::deployment::Deployment;
+use super::hardware::{HUNG_SYNC, Hardware};
 use crate::Hosts;
-
-/// The additional time of an fsync on a slow disk. Two of them fit into a client's timeout.
-const SLOW_SYNC: Duration = Duration::from_millis(80);
 
 /// Pairs of a sending and a receiving host.
 pub type Ends = Vec<(usize, usize)>;
@@ -45,8 +43,8 @@ pub enum Fault {
     BlockedPort(Ends, u16),
     /// Of the packets from or for this port, only those of at most 1,400 bytes arrive, as with a smaller MTU.
     SmallPackets(Ends, u16),
-    /// Each fsync takes 80 ms longer.
-    SlowDisk(usize),
+    /// Each fsync takes this much longer.
+    SlowDisk(usize, Duration),
     /// No fsync ends.
     HungDisk(usize),
     /// The process stands still for 80 ms of every 100 ms, as under the CPU limit of a container.
@@ -149,8 +147,8 @@ impl Deployment {
                 });
                 sent.ok_or("the server takes no command")?;
             }
-            Fault::HungDisk(host) => self.hardware[*host].hang(),
-            Fault::SlowDisk(host) => self.hardware[*host].delay(SLOW_SYNC),
+            Fault::HungDisk(host) => self.delay_syncs(*host, HUNG_SYNC),
+            Fault::SlowDisk(host, delay) => self.delay_syncs(*host, *delay),
             Fault::Throttle(host) => self.throttle(*host)?,
             Fault::FullDisk(host) => self.set_disk_full(*host, true)?,
             Fault::Clock(host, seconds) => jump(self, *host, *seconds)?,
@@ -161,28 +159,40 @@ impl Deployment {
         Ok(begun)
     }
 
-    /// Ends all faults, the cuts first. Processes that start again don't have to be ready then.
-    pub(crate) fn mend(&mut self) -> Result<(), String> {
-        self.damage.sort_by_key(|fault| !matches!(fault, Fault::Cut(_)));
-        for fault in &std::mem::take(&mut self.damage) {
-            self.undo(fault)?;
+    pub(crate) fn cause_all(&mut self, faults: impl IntoIterator<Item = Fault>) -> Result<(), String> {
+        for fault in faults {
+            self.cause(&fault)?;
         }
         Ok(())
     }
 
-    fn undo(&mut self, fault: &Fault) -> Result<(), String> {
-        match fault {
-            Fault::Kill(host) => self.start_process(*host),
-            Fault::PowerOff(hosts) => self.reconnect(hosts).and_then(|()| self.start_processes(hosts)),
-            Fault::Pause(host) => self.signal(*host, Signal::CONT),
-            Fault::Block(_) => Ok(()),
-            Fault::Throttle(host) => self.end_throttle(*host),
-            Fault::FullDisk(host) => self.set_disk_full(*host, false),
-            Fault::SlowDisk(host) | Fault::HungDisk(host) => {
-                self.hardware[*host].mend_disk().map_err(|why| format!("host {host} {why}"))
+    /// Ends all faults, the cuts first. Processes that start again don't have to be ready then.
+    pub(crate) fn mend(&mut self) -> Result<(), String> {
+        self.damage.sort_by_key(|fault| !matches!(fault, Fault::Cut(_)));
+        for fault in &std::mem::take(&mut self.damage) {
+            match fault {
+                Fault::Kill(host) => self.start_process(*host)?,
+                Fault::PowerOff(hosts) => self.reconnect(hosts).and_then(|()| self.start_processes(hosts))?,
+                Fault::Pause(host) => self.signal(*host, Signal::CONT)?,
+                Fault::Block(_) => {}
+                Fault::Throttle(host) => self.end_throttle(*host)?,
+                Fault::FullDisk(host) => self.set_disk_full(*host, false)?,
+                Fault::SlowDisk(host, _) | Fault::HungDisk(host) => self.delay_syncs(*host, Duration::ZERO),
+                _ => _ = self.lan.heal(fault)?,
             }
-            _ => self.lan.heal(fault).map(drop),
         }
+        Ok(())
+    }
+
+    /// Like [`Deployment::mend`], for servers that must have met their slow or hung disks. Otherwise nothing was tested.
+    pub(crate) fn mend_noticed(&mut self) -> Result<(), String> {
+        let unused = self.hardware.iter().position(Hardware::has_unused_delay);
+        unused.map_or_else(|| self.mend(), |host| Err(format!("host {host} has not used its slow disk")))
+    }
+
+    fn delay_syncs(&self, host: usize, delay: Duration) {
+        self.note(format!("# Left out: each fsync of host {host} takes {delay:?} longer."));
+        self.hardware[host].delay(delay);
     }
 
     /// Ends the processes of these hosts, which boot before their next start.

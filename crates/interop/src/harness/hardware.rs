@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::journal::run;
 
 /// The additional time of an fsync on a disk that hangs. No test lasts that long.
-pub(crate) const HUNG_SYNC: Duration = Duration::from_secs(3600);
+pub(super) const HUNG_SYNC: Duration = Duration::from_secs(3600);
 
 /// The fields of `struct dials`, by their offsets in bytes.
 const CLOCK_OFFSET: u64 = 0;
@@ -94,9 +94,8 @@ impl Hardware {
         self.delay(HUNG_SYNC);
     }
 
-    /// Ends the delay. It is an error if no fsync was delayed, because then nothing was tested.
-    pub(super) fn mend_disk(&self) -> Result<(), &'static str> {
-        self.delay(Duration::ZERO);
-        if self.read(DELAYED_SYNCS) == 0 { Err("has not used its slow disk") } else { Ok(()) }
+    /// Whether the disk is slow, but has not delayed any fsync yet.
+    pub(super) fn has_unused_delay(&self) -> bool {
+        self.read(SYNC_DELAY) > 0 && self.read(DELAYED_SYNCS) == 0
     }
 }

@@ -66,12 +66,9 @@ impl Lan {
         }
         lan.journal.run(&["ip", "-batch", "-"], &cables)?;
         for host in 0..hosts {
-            let own = Lan::ip(host);
-            let mut lines = format!("link set lo up\naddress add {own}/32 dev lo\n");
+            let mut lines = format!("link set lo up\naddress add {}/32 dev lo\n", Lan::ip(host));
             for other in (0..hosts).filter(|other| *other != host) {
-                let end = end(host, other);
-                let to = Lan::ip(other);
-                lines += &format!("link set {end} up\nroute add {to}/32 dev {end} src {own}\n");
+                lines += &format!("link set {} up\n{}", end(host, other), lan.route(host, other));
             }
             lan.configure(host, &lines)?;
         }

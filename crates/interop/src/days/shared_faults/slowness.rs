@@ -8,6 +8,7 @@ use super::{DANGER_TIME, FAULT_TIME};
 use crate::days::dataset::key;
 use crate::days::day::Step;
 use crate::days::site::{Done, NODE_TIMEOUT, Site};
+use crate::harness::fault::Fault;
 use crate::router::words;
 
 /// The least time until the reply to a slow write. The primary needs one half, and then the replicas need the other.
@@ -17,12 +18,11 @@ const SOURCES_MAX: usize = 100_000;
 
 impl Site {
     pub(in crate::days) fn slow_disks(&mut self, step: Step) -> Done {
-        let hosts = self.deployment.all();
+        let delay = Duration::from_millis(if step.is_quick() { 200 } else { 400 });
         self.schedule_destruction(step, DANGER_TIME)?;
-        self.delay_syncs(&hosts, Duration::from_millis(if step.is_quick() { 200 } else { 400 }));
+        self.deployment.cause_all(self.deployment.all().into_iter().map(|host| Fault::SlowDisk(host, delay)))?;
         self.hold(FAULT_TIME)?;
-        self.delay_syncs(&hosts, Duration::ZERO);
-        Ok(())
+        Ok(self.deployment.mend()?)
     }
 
     pub(in crate::days) fn slow_command(&mut self, step: Step) -> Done {
