@@ -5,7 +5,6 @@
 //! `QUORATE_YEAR_EVENTS=200` plays a whole year, `QUORATE_SEED` chooses its events, and `QUORATE_YEAR_DURABLE=1` switches durable
 //! writes on. The first event is always a fourth node, which makes the second shard.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_interop::harness::fault::Fault;
@@ -22,15 +21,13 @@ const OUTAGE_DISTANCE: usize = 40;
 /// Keys that are written before each event.
 const KEYS: usize = 20;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug)]
 enum Event {
     Grow,
-    Shrink,
-    LoseDisk,
-    NewAddress,
-    /// A new node at a new address replaces a dead one.
-    Replace,
-    LosePower,
+    Shrink(usize),
+    Strike(Fault),
+    /// All hosts lose power, and this one also loses its data.
+    LosePower(usize),
 }
 
 /// Draws the events so that the cluster swings between its smallest and its largest size, and loses power at regular distances.
@@ -40,37 +37,37 @@ struct Calendar {
 }
 
 impl Calendar {
-    fn draw(&mut self, number: usize, nodes: usize) -> Event {
+    fn draw(&mut self, number: usize, hosts: &[usize]) -> Event {
+        let nodes = hosts.len();
         self.is_growing = nodes == FEWEST_NODES || (self.is_growing && nodes < MOST_NODES);
-        let (onward, back) = if self.is_growing { (Event::Grow, Event::Shrink) } else { (Event::Shrink, Event::Grow) };
-        match self.rng.below(20) {
+        let kind = self.rng.below(20);
+        let any = hosts[self.rng.below(nodes as u64) as usize];
+        let other = hosts[SEEDS + self.rng.below((nodes - SEEDS) as u64) as usize];
+        let turns_back = kind == 0 && (FEWEST_NODES + 1..MOST_NODES).contains(&nodes);
+        match kind {
             _ if number == 0 => Event::Grow,
-            _ if number % OUTAGE_DISTANCE == OUTAGE_DISTANCE / 2 => Event::LosePower,
-            0 if (FEWEST_NODES + 1..MOST_NODES).contains(&nodes) => back,
-            0..7 => onward,
-            7..12 => Event::LoseDisk,
-            12..16 => Event::NewAddress,
-            _ => Event::Replace,
+            _ if number % OUTAGE_DISTANCE == OUTAGE_DISTANCE / 2 => Event::LosePower(any),
+            0..7 if self.is_growing != turns_back => Event::Grow,
+            0..7 => Event::Shrink(other),
+            7..12 => Event::Strike(Fault::LostDirectory(any)),
+            12..16 => Event::Strike(Fault::NewAddress(other)),
+            _ => Event::Strike(Fault::Replacement(other)),
         }
     }
 }
 
-fn suffer(cluster: &mut Hosts, event: Event, rng: &mut Rng) {
+fn suffer(cluster: &mut Hosts, event: Event) {
     let hosts = cluster.hosts();
-    let any = hosts[rng.below(hosts.len() as u64) as usize];
-    let other = hosts[SEEDS + rng.below((hosts.len() - SEEDS) as u64) as usize];
     match event {
         Event::Grow => cluster.start((0..).find(|host| !hosts.contains(host)).unwrap()),
-        Event::Shrink => {
-            cluster[other].tool("cluster leave @ --timeout 120").must();
-            cluster.cause(&Fault::LostDirectory(other));
+        Event::Shrink(host) => {
+            cluster[host].tool("cluster leave @ --timeout 120").must();
+            cluster.cause(&Fault::LostDirectory(host));
         }
-        Event::LoseDisk => cluster.strike(&Fault::LostDirectory(any)),
-        Event::NewAddress => cluster.strike(&Fault::NewAddress(other)),
-        Event::Replace => cluster.strike(&Fault::Replacement(other)),
-        Event::LosePower => {
-            cluster.kill_together(&hosts);
-            cluster.lose_data(any);
+        Event::Strike(fault) => cluster.strike(&fault),
+        Event::LosePower(host) => {
+            cluster.kill_all();
+            cluster.lose_data(host);
             cluster.start_all(hosts);
         }
     }
@@ -94,8 +91,6 @@ fn a_cluster_runs_itself_for_a_year() {
     let events = setting("QUORATE_YEAR_EVENTS", 1) as usize;
     let is_durable = setting("QUORATE_YEAR_DURABLE", 0) > 0;
     let mut calendar = Calendar { rng: Rng::new(setting("QUORATE_SEED", 1)), is_growing: true };
-    let mut counts = BTreeMap::<Event, usize>::new();
-    let mut sizes = BTreeSet::new();
     let options = format!(
         "--cluster-shards 1 --cluster-replicas 1 --cluster-balance yes --cluster-vote always --appendonly yes \
          --appendfsync always --cluster-secret one-long-secret-for-all --sync-replication {}",
@@ -107,13 +102,11 @@ fn a_cluster_runs_itself_for_a_year() {
     let plan = Plan::steady(&cluster[..1], 100, Duration::from_secs(5));
     let mut load = Writers::start([Plan { pace: Pace::Pause(Duration::from_millis(10)), insists: true, ..plan }]);
     for number in 0..events {
-        let event = calendar.draw(number, cluster.hosts().len());
+        let event = calendar.draw(number, &cluster.hosts());
         let written = (number + 1) * KEYS;
         cluster.write(written - KEYS..written);
         println!("event {number} of {} nodes: {event:?}", cluster.hosts().len());
-        suffer(&mut cluster, event, &mut calendar.rng);
-        *counts.entry(event).or_default() += 1;
-        sizes.insert(cluster.hosts().len());
+        suffer(&mut cluster, event);
         await_rest(&cluster);
         cluster.require_keys(0..written);
     }
@@ -123,7 +116,7 @@ fn a_cluster_runs_itself_for_a_year() {
         |shares: Vec<usize>| shares.iter().all(|share| share.abs_diff(16384 / shares.len()) <= 1639 / shares.len());
     await_that("the shards differ by at most a tenth from their mean", || is_even(shares(&cluster)));
     await_that("`quorate status` finds the cluster healthy", || cluster[0].tool("status @").is_ok());
-    println!("{counts:?}; sizes {sizes:?}; slots {:?}; {} writes of the load", shares(&cluster), load.acknowledged());
+    println!("slots {:?}; {} writes of the load", shares(&cluster), load.acknowledged());
     if is_durable {
         load.require_at(&cluster[0]);
     }

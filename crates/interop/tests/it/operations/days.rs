@@ -29,13 +29,6 @@ fn ends_well(day: &str) {
     assert!(outcome.writes > 0, "{outcome:?}");
 }
 
-tests! {
-    a_durable_shard_under_sentinels_survives_a_kill_and_a_lost_directory =>
-        ends_well("sentinel durable,password,types,expiries,readers,transactions kill:0,lose-directory:2");
-    replicas_with_names_and_tls_get_a_new_certificate_and_a_new_primary =>
-        ends_well("replication everysec,tls,names,ipv6,functions,scripts change-certificate:0,kill:0");
-}
-
 #[test]
 fn durable_writes_are_switched_on_in_each_running_deployment() {
     for topology in ["replication", "sentinel", "cluster"] {
@@ -44,6 +37,12 @@ fn durable_writes_are_switched_on_in_each_running_deployment() {
 }
 
 tests! {
+    a_durable_shard_under_sentinels_survives_a_kill_and_a_lost_directory =>
+        ends_well("sentinel durable,password,types,expiries,readers,transactions kill:0,lose-directory:2");
+    replicas_with_names_and_tls_get_a_new_certificate_and_a_new_primary =>
+        ends_well("replication everysec,tls,names,ipv6,functions,scripts change-certificate:0,kill:0");
+    files_that_an_operator_has_just_copied_survive_a_power_failure =>
+        ends_well("replication always old-directory:63,power-loss");
     a_cluster_gets_a_replica_and_loses_a_primary =>
         ends_well("cluster rdb,types,blocking-pops,subscribers add-node:0,kill:8");
     a_store_gets_a_new_password_and_survives_a_host_whenever_status_says_so =>
@@ -79,11 +78,6 @@ fn a_server_that_forgets_its_data_is_caught_and_leaves_a_script() {
     assert!(outcome.findings.iter().any(|finding| finding.violation.oracle == Oracle::Loss), "{outcome:?}");
     assert!(outcome.commands.contains("signal TERM 2\n") && logs.join("host0.log").is_file(), "{outcome:?}");
     Ran::of(Command::new("bash").arg("-n").arg(logs.join("day.sh"))).must();
-}
-
-#[test]
-fn files_that_an_operator_has_just_copied_survive_a_power_failure() {
-    ends_well("replication always old-directory:63,power-loss");
 }
 
 /// These days are short, and leave out what is slow or needs another program.

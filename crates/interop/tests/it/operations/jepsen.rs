@@ -15,26 +15,23 @@ fn play(line: &str, more: &[&str], seed: u64) -> Option<Run> {
 
 #[test]
 fn durable_writes_stay_strictly_serializable_in_a_kill_a_partition_and_a_clock_jump() {
-    if let Some(run) = play("--topology sentinel --seconds 1 --faults kill,partition,clock", &[], 1) {
-        assert!(run.is_good(), "{run}");
-    }
+    let Some(run) = play("--topology sentinel --seconds 1 --faults kill,partition,clock", &[], 1) else { return };
+    assert!(run.is_good(), "{run}");
 }
 
 #[test]
 fn a_server_without_durable_writes_is_caught() {
     let Some(valkey) = Make::Valkey.program() else { return };
     // The primary comes back without data before the operator replaces it.
-    if let Some(run) = play("--topology replication --seconds 1 --faults kill --server", &[valkey.to_str().unwrap()], 1)
-    {
-        assert!(!run.report.is_clean() && !run.second_opinion.is_empty(), "{run}");
-    }
+    let line = "--topology replication --seconds 1 --faults kill --server";
+    let Some(run) = play(line, &[valkey.to_str().unwrap()], 1) else { return };
+    assert!(!run.report.is_clean() && !run.second_opinion.is_empty(), "{run}");
 }
 
 #[test]
 fn with_appendfsync_always_all_servers_may_lose_power_at_once() {
-    if let Some(run) = play("--topology replication --seconds 1 --faults power-off-all --disks", &[], 1) {
-        assert!(run.is_good() && run.counts[0] > run.counts[2], "{run}");
-    }
+    let Some(run) = play("--topology replication --seconds 1 --faults power-off-all --disks", &[], 1) else { return };
+    assert!(run.is_good() && run.counts[0] > run.counts[2], "{run}");
 }
 
 #[test]

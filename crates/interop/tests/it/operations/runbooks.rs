@@ -42,10 +42,14 @@ fn play(runbook: &Runbook, make: Make) -> (Outcome, Site) {
 
 fn time_until(began: Instant, mut holds: impl FnMut() -> bool) -> Duration {
     while began.elapsed() < LIMIT && !holds() {
-        let asked = Instant::now();
-        await_that("the client tries again", || asked.elapsed() >= RETRY);
+        let_pass(RETRY);
     }
     began.elapsed().min(LIMIT)
+}
+
+fn let_pass(time: Duration) {
+    let began = Instant::now();
+    await_that("the time has passed", || began.elapsed() >= time);
 }
 
 fn pause(millis: u64) -> Step {
@@ -158,14 +162,10 @@ fn the_wait_for_a_replica_at_a_stop_counts_towards_the_timeout_of_sentinels() {
 
 /// Returns our outcome and that of Redis. Our servers print their logs if the test fails while the site lives.
 fn play_beside_redis(runbook: &Runbook) -> (Outcome, Outcome, Site) {
-    std::thread::scope(|scope| {
-        let theirs = scope.spawn(|| {
-            let (outcome, _) = play(runbook, Make::Redis88);
-            outcome
-        });
-        let (ours, site) = play(runbook, Make::Ours);
-        (ours, theirs.join().unwrap(), site)
-    })
+    let mut plays = side_by_side([Make::Ours, Make::Redis88], |make| play(runbook, make));
+    let (theirs, _) = plays.remove(1);
+    let (ours, site) = plays.remove(0);
+    (ours, theirs, site)
 }
 
 #[test]

@@ -1,11 +1,10 @@
 //! Performs the steps of a runbook on the processes of one make.
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use quorate_interop::harness::fault::Fault;
 use quorate_interop::sentinels::NAME;
-use quorate_interop::{Hosts, Make, Server, await_that, cluster, free_port, tool};
+use quorate_interop::{Hosts, Make, Server, await_that, cluster, free_port};
 
 use super::script::{COPIES, Runbook, Step, Strategy};
 
@@ -120,9 +119,7 @@ impl Site {
                 self.backed_up.clone_from(&self.expected);
             }
             Step::FetchForeignDump => {
-                let other = Server::configured(self.make, "");
-                other.order(&format!("SET {TAG}foreign 1; SAVE"));
-                std::fs::copy(other.directory().join("dump.rdb"), dump.with_extension("old")).unwrap();
+                std::fs::write(dump.with_extension("old"), self.foreign_dump(["foreign".to_owned()])).unwrap();
                 self.backed_up = vec!["foreign".to_owned()];
             }
             Step::FailToLoad => self.fail_to_load(&dump),
@@ -136,20 +133,19 @@ impl Site {
             Step::Restore => std::fs::rename(dump.with_extension("old"), &dump).unwrap(),
             // A killed replica may have none.
             Step::DeleteDump(host) => drop(std::fs::remove_file(hosts[host].directory().join("dump.rdb"))),
-            Step::Pause(time) => {
-                let began = Instant::now();
-                await_that("the operator goes on", || began.elapsed() >= time);
-            }
+            Step::Pause(time) => super::let_pass(time),
         }
     }
 
-    fn fail_to_load(&mut self, dump: &Path) {
+    /// The snapshot of another system, which has these keys.
+    fn foreign_dump(&self, keys: impl IntoIterator<Item = String>) -> Vec<u8> {
         let other = Server::configured(self.make, "");
-        for key in 0..30 {
-            other.order(&format!("SET {TAG}other{key} 1"));
-        }
-        other.order("SAVE");
-        let whole = std::fs::read(other.directory().join("dump.rdb")).unwrap();
+        other.order(&(String::from_iter(keys.into_iter().map(|key| format!("SET {TAG}{key} 1; "))) + "SAVE"));
+        std::fs::read(other.directory().join("dump.rdb")).unwrap()
+    }
+
+    fn fail_to_load(&mut self, dump: &Path) {
+        let whole = self.foreign_dump((0..30).map(|key| format!("other{key}")));
         std::fs::write(dump, &whole[..whole.len() - 20]).unwrap();
         let primary = &mut self.hosts[0];
         let config = primary.read("conf");
@@ -207,7 +203,7 @@ impl Site {
     fn rewrite(&self, host: usize) {
         let role = match host {
             0 => String::new(),
-            1..COPIES => self.hosts[0].replicaof().to_lowercase(),
+            1..COPIES => self.hosts[0].replicaof(),
             _ => self.watch.clone(),
         };
         let is_kept = |line: &&str| !line.starts_with("replicaof ") && !line.starts_with("sentinel ");
@@ -256,7 +252,7 @@ impl Site {
     }
 
     pub(super) fn status(&self) -> String {
-        tool(&format!("status {}", self.hosts[0].address())).out
+        self.hosts[0].tool("status @").out
     }
 
     pub(super) fn lost_keys(&self) -> Vec<String> {
