@@ -93,14 +93,7 @@ pub fn try_ask(address: SocketAddr, requests: &str) -> String {
 impl Server {
     /// Starts our server with these options on its command line, and waits until it answers.
     pub fn start(options: &[&str]) -> Server {
-        Server::start_at(free_port(), options)
-    }
-
-    /// Like [`Server::start`], on a port of [`free_port`].
-    pub fn start_at(port: u16, options: &[&str]) -> Server {
-        let mut server = Server::prepare(localhost(port));
-        server.restart_as(Make::Ours, options);
-        server
+        Server::prepare(localhost(free_port())).with_options(Make::Ours, options)
     }
 
     /// Like [`Server::start`], with another build of ours.
@@ -113,9 +106,7 @@ impl Server {
     /// Like [`Server::start`], of any make. If that is not installed, prints a line and returns `None`.
     pub fn of(make: Make, options: &[&str]) -> Option<Server> {
         make.program()?;
-        let mut server = Server::prepare(localhost(free_port()));
-        server.restart_as(make, options);
-        Some(server)
+        Some(Server::prepare(localhost(free_port())).with_options(make, options))
     }
 
     /// Starts a server of each make in turn, if it is installed. The output of the test names the make.
@@ -149,10 +140,9 @@ impl Server {
     /// The same of any make.
     pub fn loading(make: Make, options: &[&str], snapshot: &Path) -> Option<Server> {
         make.program()?;
-        let mut server = Server::prepare(localhost(free_port()));
+        let server = Server::prepare(localhost(free_port()));
         std::fs::copy(snapshot, server.directory().join("dump.rdb")).expect("the file can be copied");
-        server.restart_as(make, options);
-        Some(server)
+        Some(server.with_options(make, options))
     }
 
     /// Starts a server with `lines` in a configuration file, which it may rewrite. The make must be installed.
@@ -214,6 +204,11 @@ impl Server {
         Server { process: None, argv: Vec::new(), address, directory, temporary: None }
     }
 
+    fn with_options(mut self, make: Make, options: &[&str]) -> Server {
+        self.restart_as(make, options);
+        self
+    }
+
     fn with_file(mut self, program: Vec<OsString>, lines: &str, option: Option<&str>) -> Server {
         let text =
             format!("port {}\nbind {}\ndir {}\n{lines}\n", self.port(), self.address.ip(), self.directory().display());
@@ -243,6 +238,13 @@ impl Server {
         self.restart();
     }
 
+    /// The same without its snapshot, if it has one.
+    pub fn restart_without_snapshot(&mut self) {
+        self.kill();
+        let _ = std::fs::remove_file(self.directory.join("dump.rdb"));
+        self.restart();
+    }
+
     /// The same with another make or other options.
     pub fn restart_as(&mut self, make: Make, options: &[&str]) {
         self.kill_and_start(&make.server().expect(INSTALLED), options);
@@ -260,7 +262,7 @@ impl Server {
     pub fn replace(self, options: &[&str]) -> Server {
         let port = self.port();
         drop(self);
-        Server::start_at(port, options)
+        Server::prepare(localhost(port)).with_options(Make::Ours, options)
     }
 
     /// Restarts the process, from now on with `prefix` before its command.
@@ -451,11 +453,8 @@ impl Server {
 
     /// How often it has run a command.
     pub fn calls(&self, command: &str) -> u64 {
-        self.info(&format!("cmdstat_{command}"))
-            .split(['=', ','])
-            .nth(1)
-            .and_then(|calls| calls.parse().ok())
-            .unwrap_or(0)
+        let statistics = self.info(&format!("cmdstat_{command}"));
+        statistics.split(['=', ',']).nth(1).and_then(|calls| calls.parse().ok()).unwrap_or(0)
     }
 
     /// A field of CLUSTER INFO; empty if there is none.

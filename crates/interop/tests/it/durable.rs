@@ -13,7 +13,7 @@ mod witness;
 
 use quorate_client::Reply;
 use quorate_interop::cluster::shares;
-use quorate_interop::{Hosts, Make, Server, await_data, await_that, fields, free_port, shown};
+use quorate_interop::{Hosts, Make, Server, Wire, await_data, await_that, fields, free_port, shown};
 
 const DURABLE: &str = "sync-replication yes\nnetwork-threads 1";
 pub(crate) const ALWAYS: &str = "appendonly yes\nappendfsync always";
@@ -88,6 +88,19 @@ pub(crate) fn set(primary: &Server, key: &str, value: &str) {
 
 pub(crate) fn await_value(server: &Server, key: &str, value: &str) {
     await_data(&format!("{key} is {value}"), || server.try_ask(&format!("GET {key}")) == value);
+}
+
+/// Sends inline requests, and waits until the server has run them. Their replies may still wait.
+fn run(server: &Server, lines: &str) -> Wire {
+    let wire = server.saying(lines);
+    server.await_turns();
+    wire
+}
+
+/// Freezes a member, and leaves a write unconfirmed.
+fn leave_unconfirmed(primary: &Server, member: &Server, write: &str) -> Wire {
+    member.signal("-STOP");
+    run(primary, write)
 }
 
 /// A cluster of `count` nodes, in the order of [`Hosts::join`]. The key `b` belongs to the first shard, and `a` to the last.

@@ -9,14 +9,6 @@ use super::*;
 pub(super) const STUCK: &str =
     "min-sync-replicas 9\nrepl-ping-replica-period 3600\nenable-debug-command yes\nenable-module-command yes";
 
-/// Freezes a member, and leaves a write unconfirmed.
-fn leave_unconfirmed(primary: &Server, member: &Server, key: &str) -> Wire {
-    member.signal("-STOP");
-    let writer = primary.saying(&format!("SET {key} unconfirmed"));
-    primary.await_turns();
-    writer
-}
-
 /// The commands of the manual's table, which never wait.
 fn exempt() -> Vec<String> {
     let manual = include_str!("../../../../../docs/durable.md");
@@ -52,18 +44,16 @@ fn no_command_of_the_table_answers_early_unless_the_manual_lists_it() {
     // It holds other writes back, and FLUSHALL must not take its key.
     requests.retain(|request| !request.starts_with("MIGRATE"));
 
-    let _writer = leave_unconfirmed(&primary, &member, "1");
+    let _writer = leave_unconfirmed(&primary, &member, "SET 1 unconfirmed");
     let wires: Vec<Wire> = requests.iter().map(|request| primary.saying(request)).collect();
     primary.await_turns();
     let heard = requests.iter().zip(&wires).map(|(request, wire)| (request, wire.arrived().unwrap_or_default()));
     let early: Vec<_> = heard.filter(|(_, reply)| !reply.is_empty() && !reply.starts_with("-UNCOMMITTED")).collect();
     assert!(early.is_empty(), "{early:#?}");
 
-    let _writer = primary.saying("SET moved unconfirmed");
-    primary.await_turns();
+    let _writer = run(&primary, "SET moved unconfirmed");
     let migrate = request(&"migrate");
-    let mover = primary.saying(&migrate);
-    primary.await_turns();
+    let mover = run(&primary, &migrate);
     assert_eq!((mover.arrived(), keys(&target)), (None, 0));
     member.signal("-CONT");
     await_that("the key is sent once it is committed", || primary.try_ask(&format!("{migrate} REPLACE")) == "OK");
@@ -75,7 +65,7 @@ fn a_read_waits_for_each_write_to_its_slots_and_for_no_other() {
     let [primary, member, other] = shard(STUCK);
     primary.ask("MSET kept 1 a 1 b 1 c 1 d 1 e 1 f 1 g 1");
     assert_eq!(other.ask("GET kept"), "1");
-    let _writer = leave_unconfirmed(&primary, &member, "new");
+    let _writer = leave_unconfirmed(&primary, &member, "SET new unconfirmed");
     let mut waiting = Vec::new();
     let script = "EVAL \"redis.call('DEL', KEYS[1])\" 1 d";
     for (write, key) in [
@@ -92,8 +82,7 @@ fn a_read_waits_for_each_write_to_its_slots_and_for_no_other() {
             let reads = server.ask("GET kept; MGET kept; MULTI; GET kept; EXEC");
             assert_eq!(reads, "1; [1]; OK; QUEUED; [1]", "before {write}");
         }
-        waiting.push(primary.saying(write));
-        primary.await_turns();
+        waiting.push(run(&primary, write));
         let offset = |server: &Server| server.info("master_repl_offset");
         await_that("the replica has the write", || offset(&other) == offset(&primary));
         for server in [&primary, &other] {
@@ -135,9 +124,7 @@ fn after_an_unknown_outcome_no_client_has_the_data_or_a_wrong_idea_of_its_connec
     });
     let mut reader = primary.saying("EXISTS order");
     assert_eq!(reader.until("\r\n"), ":0\r\n");
-    member.signal("-STOP");
-    let mut writer = primary.saying("MULTI\nSET order paid\nPUBLISH orders paid\nEXEC");
-    primary.await_turns();
+    let mut writer = leave_unconfirmed(&primary, &member, "MULTI\nSET order paid\nPUBLISH orders paid\nEXEC");
     let closing =
         ["GET order\nQUIT", "GET order\nPOST /", "GET order\n*x", "GET order\nCLIENT KILL SKIPME no USER nobody\nQUIT"];
     let changing = ["GET order\nMULTI", "GET order\nSELECT 1", "GET order\nWATCH order", "MULTI\nSELECT 1\nEXEC"];
@@ -167,11 +154,7 @@ fn a_message_reaches_another_shard_only_when_its_transaction_is_committed() {
     subscriber.until(":1\r\n");
     nodes[2].signal("-STOP");
     let script = "EVAL \"redis.call('SET', 'b', 2) redis.call('PUBLISH', 'orders', 'second')\" 1 b";
-    let _writers = ["MULTI\nSET b 1\nPUBLISH orders first\nEXEC", script].map(|lines| {
-        let wire = nodes[0].saying(lines);
-        nodes[0].await_turns();
-        wire
-    });
+    let _writers = ["MULTI\nSET b 1\nPUBLISH orders first\nEXEC", script].map(|lines| run(&nodes[0], lines));
     // This message takes the same link later, and doesn't wait.
     let _marker = nodes[0].saying("CLIENT SYNC-REPLICATION OFF\nPUBLISH orders marker");
     let early = subscriber.until("marker\r\n");
@@ -185,7 +168,7 @@ fn a_subscriber_whose_messages_wait_keeps_its_output_limit() {
     let [primary, member, _other] = shard(&format!("{STUCK}\nclient-output-buffer-limit pubsub 64kb 0 0"));
     let mut subscriber = primary.saying("SUBSCRIBE news");
     subscriber.until(":1\r\n");
-    let _writer = leave_unconfirmed(&primary, &member, "order");
+    let _writer = leave_unconfirmed(&primary, &member, "SET order unconfirmed");
     let _publishers = [(); 3].map(|()| primary.saying(&format!("PUBLISH news {}", "x".repeat(30_000))));
     primary.await_turns();
     assert_eq!(primary.info("client_output_buffer_limit_disconnections"), "1");

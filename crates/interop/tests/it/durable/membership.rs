@@ -106,18 +106,13 @@ fn empty_replicas_follow_a_restored_primary_unless_one_has_data() {
     primary.order("SAVE");
     set(&primary, "order", "shipped");
     await_members(&primary, 3);
-    let empty = |replica: &mut Server| {
-        replica.kill();
-        let _ = std::fs::remove_file(replica.directory().join("dump.rdb"));
-        replica.restart();
-    };
     primary.kill();
     std::fs::remove_file(primary.directory().join("sync-set.conf")).unwrap();
-    empty(&mut first);
+    first.restart_without_snapshot();
     primary.restart();
     let refusal = primary.try_ask("GET order");
     assert!(refusal.starts_with("NOREPLICAS") && keys(&second) == 1, "{refusal}");
-    empty(&mut second);
+    second.restart_without_snapshot();
     await_value(&primary, "order", "paid");
     await_members(&primary, 3);
 }
@@ -135,7 +130,7 @@ fn two_servers_without_their_votes_found_no_shard_beside_the_third() {
     }
     first.restart();
     primary.restart();
-    await_that("a replica has copied the old data", || first.info("master_link_status") == "up");
+    first.await_link();
     await_that("the primary names the third server", || {
         let reply = primary.try_ask("GET order");
         assert_ne!(reply, "paid");
@@ -228,11 +223,9 @@ fn a_primary_keeps_the_writes_that_it_took_alone_without_the_directive() {
     servers[0].configure("sync-replication no");
     servers[0].spawn();
     set(&servers[0], "order", "paid");
-    servers[0].shut_down();
-    servers[0].configure("sync-replication yes");
-    for server in servers.iter_mut() {
-        server.spawn();
-    }
+    reconfigure(&mut servers[0], "sync-replication yes");
+    servers[1].spawn();
+    servers[2].spawn();
     for server in &servers {
         await_value(server, "order", "paid");
     }
@@ -283,8 +276,11 @@ fn a_replica_answers_reads_at_once_only_while_its_primary_lacks_the_directive() 
 }
 
 #[test]
-fn a_replica_with_priority_0_deposes_nobody() {
+fn a_replica_deposes_nobody_by_force_or_with_priority_0() {
     let [primary, replica] = shard("");
+    assert_eq!(replica.ask("SYNCSET FORCE"), "ERR Only a primary can be forced to lead. Promote this replica first");
+    set(&primary, "key", "1");
+
     replica.order("CONFIG SET replica-priority 0");
     assert_contains(&replica.ask("REPLICAOF NO ONE"), &["replica-priority 0"]);
     set(&primary, "key", "old");
@@ -293,19 +289,12 @@ fn a_replica_with_priority_0_deposes_nobody() {
 }
 
 #[test]
-fn a_replica_refuses_to_be_forced_and_its_primary_goes_on() {
-    let [primary, replica] = shard("");
-    assert_eq!(replica.ask("SYNCSET FORCE"), "ERR Only a primary can be forced to lead. Promote this replica first");
-    set(&primary, "key", "1");
-}
-
-#[test]
 fn a_server_that_loads_refuses_to_be_forced() {
     let mut server = Server::configured(Make::Ours, "enable-debug-command yes");
     server.order("DEBUG POPULATE 10000; SAVE");
     server.configure(&format!("{DURABLE}\nkey-load-delay 10000"));
     server.spawn();
-    await_that("the server loads", || server.info("loading") == "1");
+    server.await_info("loading", "1");
     assert_begins(&server.try_ask("SYNCSET FORCE"), "LOADING");
 }
 

@@ -4,7 +4,7 @@
 use quorate_interop::{Make, Server, Wire, await_data, await_that, tool};
 
 use super::exits::STUCK;
-use super::{ALWAYS, cluster, set, shard};
+use super::{ALWAYS, cluster, leave_unconfirmed, run, set, shard};
 
 /// A silent replica stays in the sync set, so nothing is settled meanwhile. The other one still lets the primary lead.
 /// With a single network thread, the reply to a PING shows that all earlier requests have been run. A PING in the
@@ -108,12 +108,9 @@ fn check_expiry(primary: &Server, replica: &Server) {
 
 /// `reader` gets a write in `await_write`, but its clients don't learn of it before `replica` has it, too.
 fn check_reader([primary, reader, replica]: [&Server; 3], key: &str, await_write: impl FnOnce(&Server)) {
-    replica.signal("-STOP");
-    let mut writer = primary.saying(&format!("SET {key} 1"));
-    primary.await_turns();
+    let mut writer = leave_unconfirmed(primary, replica, &format!("SET {key} 1"));
     await_write(reader);
-    let mut talk = reader.saying(&format!("GET {key}"));
-    reader.await_turns();
+    let mut talk = run(reader, &format!("GET {key}"));
     assert!(writer.is_silent() && talk.is_silent(), "{key}: a client learns of a write that can be lost");
     replica.signal("-CONT");
     writer.expect("+OK\r\n");
@@ -123,9 +120,7 @@ fn check_reader([primary, reader, replica]: [&Server; 3], key: &str, await_write
 /// A long string is not in its reader's buffer at first. `reader` must be a client whose replies wait.
 fn check_long_string(primary: &Server, replica: &Server, mut reader: Wire) {
     let value = "x".repeat(20_000);
-    replica.signal("-STOP");
-    let mut writer = primary.saying(&format!("SET long {value}"));
-    primary.await_turns();
+    let mut writer = leave_unconfirmed(primary, replica, &format!("SET long {value}"));
     reader.say("*2\r\n$3\r\nGET\r\n$4\r\nlong");
     primary.await_turns();
     assert!(reader.is_silent(), "a client learns of a write that can be lost");
@@ -145,14 +140,14 @@ fn check_choice(primary: &Server, replica: &Server) {
     other.say("GET cache");
     primary.await_turns();
     assert!(other.is_silent(), "a client learns of a write that can be lost");
-    await_that("INFO says why writes wait", || primary.info("sync_repl_wait_reason") == "lagging_member");
+    primary.await_info("sync_repl_wait_reason", "lagging_member");
     let figures = ["sync_repl_lagging_members", "sync_repl_waiting_clients"].map(|field| primary.info(field));
     assert_eq!(figures, ["1", "1"]);
     replica.signal("-CONT");
     other.expect("$1\r\n1\r\n");
-    await_that("nothing waits any more", || primary.info("sync_repl_wait_reason") == "none");
+    primary.await_info("sync_repl_wait_reason", "none");
     cache.ask("RESET", "+RESET\r\n");
-    assert!(primary.info("sync_repl_waits").parse::<u64>().unwrap() > 0);
+    assert!(primary.figure("sync_repl_waits") > 0);
 }
 
 #[test]

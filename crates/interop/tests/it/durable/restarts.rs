@@ -81,7 +81,7 @@ fn only_a_record_of_the_last_process_shows_that_the_files_have_all_acknowledged_
         let mut replica = durable(&format!("{lines}\n{}", primary.replicaof()));
         set(&primary, "order", "paid");
         await_that("the replica is complete", || is_complete(&replica));
-        await_that("its first base is written", || replica.info("aof_rewrite_in_progress") == "0");
+        replica.await_info("aof_rewrite_in_progress", "0");
         primary.kill();
         end(&mut replica);
         replica.kill();

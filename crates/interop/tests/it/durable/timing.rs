@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate_interop::delay::distant_server;
-use quorate_interop::{Server, Talk, await_that, is_measurement, side_by_side, size};
+use quorate_interop::{Server, Talk, await_that, is_measurement, median, side_by_side, size};
 
 use super::*;
 
@@ -24,13 +24,11 @@ fn check_distance(round_trip: Duration) {
     let write = |number: i32| {
         let began = Instant::now();
         assert_eq!(client.ask("INCR counter"), number.to_string());
-        began.elapsed()
+        began.elapsed().as_secs_f64()
     };
     let count = size(5, 41);
-    let mut times = Vec::from_iter((1..=count).map(write));
-    times.sort_unstable();
-    let median = times[times.len() / 2];
-    let lease: u64 = primary.info("sync_repl_lease_ms").parse().unwrap();
+    let median = Duration::from_secs_f64(median((1..=count).map(write).collect()));
+    let lease = primary.figure("sync_repl_lease_ms");
     println!("round trip {round_trip:?}: median write {median:?}, lease {lease} ms");
     assert!(Duration::from_millis(lease) > 2 * round_trip, "{lease} ms");
     // A busy machine adds to each write, and may cost a member.

@@ -87,8 +87,7 @@ fn a_sentinel_replaces_a_dead_primary_and_no_acknowledged_write_is_lost() {
 
 #[test]
 fn sentinels_need_no_timeout_to_name_the_replica_that_an_operator_has_promoted() {
-    let patient = "sentinel down-after-milliseconds mymaster 600000";
-    let deployment = watched("", patient);
+    let deployment = watched("", "sentinel down-after-milliseconds mymaster 600000");
     deployment[0].order("SET counter 7");
     deployment[1].order("REPLICAOF NO ONE");
     assert_eq!(deployment.await_successor(deployment[0].port()), 1);
@@ -115,33 +114,24 @@ fn a_server_without_sync_replication_votes_if_it_is_named_and_is_reported_while_
 }
 
 #[test]
-fn a_restarted_sentinel_remembers_its_vote() {
+fn the_vote_of_a_sentinel_keeps_its_place_among_other_replies_and_outlasts_a_restart() {
     let mut sentinel = Server::sentinel(Ours, &format!("sentinel monitor mymaster 127.0.0.1 {} 1", free_port()));
+    assert_begins(&sentinel.ask("COMMAND INFO syncset|vote"), "[[syncset|vote ");
     let [shard, first, second] = ["a", "b", "c"].map(|digit| digit.repeat(40));
+    let elect = |candidate: &str| format!("elect {shard} 7 {candidate} 0 0");
+    let mut client = sentinel.connect();
+    client.push(&["SYNCSET", "VOTE", &elect(&first)]);
+    client.send("PING; SYNCSET VOTE nonsense; SYNCSET FORCE");
     // The reply begins with the id of the voter, its term, and the verdict.
-    let elect = |sentinel: &Server, candidate: &str| {
-        sentinel.ask_words(&["SYNCSET", "VOTE", &format!("elect {shard} 7 {candidate} 0 0")])
-    };
-    let reply = elect(&sentinel, &first);
+    let reply = client.hear();
     let voter = reply.split_once(" 7 granted ").unwrap_or_else(|| panic!("{reply}")).0;
+    assert_eq!(client.hear(), "PONG");
+    assert_begins(&client.hear(), "ERR invalid request for a vote");
+    assert_begins(&client.hear(), "ERR unknown subcommand");
     sentinel.restart();
     for (candidate, verdict) in [(&second, "refused"), (&first, "granted")] {
-        assert_begins(&elect(&sentinel, candidate), &format!("{voter} 7 {verdict} "));
+        assert_begins(&sentinel.ask_words(&["SYNCSET", "VOTE", &elect(candidate)]), &format!("{voter} 7 {verdict} "));
     }
-}
-
-#[test]
-fn votes_keep_their_place_among_other_replies() {
-    let sentinel = Server::sentinel(Ours, &format!("sentinel monitor mymaster 127.0.0.1 {} 1", free_port()));
-    let mut client = sentinel.connect();
-    let elect = format!("elect {0} 1 {0} 0 0", "a".repeat(40));
-    client.push(&["SYNCSET", "VOTE", &elect]);
-    client.send("PING; SYNCSET VOTE nonsense; SYNCSET FORCE");
-    assert!(client.hear().contains(" granted "));
-    assert_eq!(client.hear(), "PONG");
-    assert!(client.hear().starts_with("ERR invalid request for a vote"));
-    assert!(client.hear().starts_with("ERR unknown subcommand"));
-    assert!(sentinel.ask("COMMAND INFO syncset|vote").starts_with("[[syncset|vote "));
 }
 
 #[test]
@@ -200,7 +190,7 @@ fn a_client_that_has_found_a_primary_gets_no_data_from_it_as_a_replica() {
     let mut client = primary.connect();
     client.call(&["ROLE"]).unwrap();
     replica.order("REPLICAOF NO ONE");
-    await_that("the old primary follows", || primary.info("role") == "slave");
+    primary.await_info("role", "slave");
     await_witness(&replica, &primary);
     assert!(client.ask("GET key").starts_with("UNCOMMITTED"));
 }
@@ -222,8 +212,7 @@ fn an_old_primary_follows_the_leader_only_after_it_has_loaded_its_dataset() {
 
 #[test]
 fn a_sentinel_takes_back_a_server_that_returns_as_a_primary_without_its_directory() {
-    let quick = "sentinel down-after-milliseconds mymaster 1000";
-    let mut deployment = watched("", quick);
+    let mut deployment = watched("", "sentinel down-after-milliseconds mymaster 1000");
     let replica = &mut deployment[1];
     replica.kill();
     replica.edit(|text| text.replace("replicaof", "# replicaof"));
@@ -303,9 +292,7 @@ fn a_member_that_restarts_without_data_gets_them_from_an_idle_or_waiting_primary
         let mut replica = primary.replica(&lines);
         set(&primary, "key", "old");
         await_that("the replica answers", || replica.try_ask("GET key") == "old");
-        replica.kill();
-        let _ = std::fs::remove_file(replica.file().with_file_name("dump.rdb"));
-        replica.restart();
+        replica.restart_without_snapshot();
         await_data("it has the data again", || replica.try_ask("GET key") == "old");
         await_that("it is a member", || members(&primary) == 2);
         set(&primary, "key", "new");

@@ -52,9 +52,7 @@ fn a_backup_stays_with_its_primary_when_a_stranger_gets_the_address_of_a_replica
     primary.order("SET ours 1");
     retired.follow(&primary);
     let mut backup = tools.record(primary.address(), QUICK);
-    retired.kill();
-    let _ = std::fs::remove_file(retired.directory().join("dump.rdb"));
-    retired.restart();
+    retired.restart_without_snapshot();
     retired.order("SET theirs 1");
     follower.follow(&retired);
     // The second instant follows a look at all addresses.

@@ -1,14 +1,14 @@
-//! Checks the archive against a real S3 server. `S3_KILLS` chooses how often that is killed, and `S3_MIB` the largest object.
+//! Checks the archive against a real S3 server.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use quorate_archive::Archive;
 use quorate_interop::s3::{ACCESS_KEY, S3};
-use quorate_interop::{Traffic, await_that, setting, side_by_side};
+use quorate_interop::{Traffic, await_that, side_by_side};
 
 pub(super) fn check_operations_and_refusals(s3: &S3) {
     let archive = s3.archive("a b+ü/shop");
-    let large = vec![7; (setting("S3_MIB", 9) as usize) << 20];
+    let large = vec![7; 9 << 20];
     s3.archive("a b+ü/shop2").put("other", b"").unwrap();
     assert_eq!((archive.list("").unwrap(), archive.get("1/a").unwrap()), (vec![], None));
     for content in [&b""[..], &large, b"small"] {
@@ -48,19 +48,16 @@ pub(super) fn kill_during_uploads(s3: &mut S3) {
     let archive = s3.archive("shop");
     let next = AtomicUsize::new(0);
     let content = |index: usize| index.to_le_bytes().repeat(1 << (index % 18));
-    for _ in 0..setting("S3_KILLS", 1) {
-        let first = next.load(Relaxed);
-        let upload = |_, traffic: &Traffic| {
-            while traffic.goes_on() && next.load(Relaxed) < first + 1000 {
-                let index = next.fetch_add(1, Relaxed);
-                archive.put(&format!("1/{index}"), &content(index)).unwrap();
-            }
-        };
-        Traffic::during(0..4, upload, |_| {
-            await_that("uploads are under way", || next.load(Relaxed) > first + 50);
-            s3.restart();
-        });
-    }
+    let upload = |_, traffic: &Traffic| {
+        while traffic.goes_on() && next.load(Relaxed) < 1000 {
+            let index = next.fetch_add(1, Relaxed);
+            archive.put(&format!("1/{index}"), &content(index)).unwrap();
+        }
+    };
+    Traffic::during(0..4, upload, |_| {
+        await_that("uploads are under way", || next.load(Relaxed) > 50);
+        s3.restart();
+    });
     let count = next.into_inner();
     println!("{count} objects");
     assert_eq!(archive.list("").unwrap().len(), count);

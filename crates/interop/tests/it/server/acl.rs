@@ -70,11 +70,75 @@ const RULES: &[&str] = &[
     "(~a) clearselectors",
 ];
 
+/// Wrong rules and other mistakes, and a few right requests beside them.
+const MISTAKES: &[&str] = &[
+    "ACL SETUSER u +nosuch",
+    "ACL SETUSER u on +@nosuch",
+    "ACL SETUSER u +",
+    "ACL SETUSER u -",
+    "ACL SETUSER u foo",
+    "ACL SETUSER u -select|0",
+    "ACL SETUSER u +select|",
+    "ACL SETUSER u +|x",
+    "ACL SETUSER u +get|a|b",
+    "ACL SETUSER u +config|nosuch",
+    "ACL SETUSER u +config|get|x",
+    "ACL SETUSER u <a",
+    "ACL SETUSER u #zz",
+    "ACL SETUSER u !zz",
+    "ACL SETUSER u !2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881",
+    "ACL SETUSER u %~a",
+    "ACL SETUSER u %",
+    "ACL SETUSER u ~a_b",
+    "ACL SETUSER u &a_b",
+    "ACL SETUSER u ~* ~a",
+    "ACL SETUSER u &* &a",
+    "ACL SETUSER u (",
+    "ACL SETUSER u )",
+    "ACL SETUSER u (on)",
+    "ACL SETUSER u (~a b",
+    "ACL SETUSER u (~a +get) x)",
+    "ACL SETUSER u ((~a))",
+    "ACL SETUSER u (~a)x",
+    "ACL SETUSER u (&*_&a)",
+    "ACL SETUSER a_a on",
+    "ACL GETUSER u",
+    "ACL DELUSER default",
+    "ACL DELUSER nobody",
+    "ACL DRYRUN nobody get a",
+    "ACL DRYRUN default nosuch a",
+    "ACL DRYRUN default config nosuch",
+    "ACL DRYRUN default get",
+    "ACL DRYRUN default get a",
+    "ACL LOAD",
+    "ACL SAVE",
+    "ACL LOG x",
+    "ACL LOG 5 5",
+    "ACL CAT nosuch",
+    "ACL CAT a b",
+    "ACL GENPASS 0",
+    "ACL GENPASS 5 5",
+    "ACL GENPASS x",
+    "ACL WHOAMI",
+    "ACL WHOAMI x",
+    "ACL NOSUCH",
+    "ACL",
+    "AUTH nobody x",
+    "AUTH x",
+    "AUTH a b c",
+    "HELLO 2 AUTH nobody x",
+    "CLIENT KILL USER nobody",
+];
+
 #[test]
-fn users_are_told_as_redis_tells_them() {
+fn rules_are_refused_and_told_in_redis_words() {
     let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
     let ours = Server::start(&[]);
     let mut clients = [ours.connect(), theirs.connect()];
+    for request in MISTAKES {
+        let [our, their] = clients.each_mut().map(|client| call(client, request));
+        assert_eq!(our, their, "{request}");
+    }
     for rules in RULES {
         for client in &mut clients {
             assert_eq!(client.ask("ACL SETUSER u reset; ACL DELUSER u"), "OK; 1");
@@ -84,74 +148,6 @@ fn users_are_told_as_redis_tells_them() {
             let [our, their] = clients.each_mut().map(|client| unordered(&client.ask(question)));
             assert_eq!(our, their, "{question} after {rules}");
         }
-    }
-}
-
-#[test]
-fn wrong_rules_are_refused_in_redis_words() {
-    let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
-    let ours = Server::start(&[]);
-    let mut clients = [ours.connect(), theirs.connect()];
-    for request in [
-        "ACL SETUSER u +nosuch",
-        "ACL SETUSER u on +@nosuch",
-        "ACL SETUSER u +",
-        "ACL SETUSER u -",
-        "ACL SETUSER u foo",
-        "ACL SETUSER u -select|0",
-        "ACL SETUSER u +select|",
-        "ACL SETUSER u +|x",
-        "ACL SETUSER u +get|a|b",
-        "ACL SETUSER u +config|nosuch",
-        "ACL SETUSER u +config|get|x",
-        "ACL SETUSER u <a",
-        "ACL SETUSER u #zz",
-        "ACL SETUSER u !zz",
-        "ACL SETUSER u !2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881",
-        "ACL SETUSER u %~a",
-        "ACL SETUSER u %",
-        "ACL SETUSER u ~a_b",
-        "ACL SETUSER u &a_b",
-        "ACL SETUSER u ~* ~a",
-        "ACL SETUSER u &* &a",
-        "ACL SETUSER u (",
-        "ACL SETUSER u )",
-        "ACL SETUSER u (on)",
-        "ACL SETUSER u (~a b",
-        "ACL SETUSER u (~a +get) x)",
-        "ACL SETUSER u ((~a))",
-        "ACL SETUSER u (~a)x",
-        "ACL SETUSER u (&*_&a)",
-        "ACL SETUSER a_a on",
-        "ACL GETUSER u",
-        "ACL DELUSER default",
-        "ACL DELUSER nobody",
-        "ACL DRYRUN nobody get a",
-        "ACL DRYRUN default nosuch a",
-        "ACL DRYRUN default config nosuch",
-        "ACL DRYRUN default get",
-        "ACL DRYRUN default get a",
-        "ACL LOAD",
-        "ACL SAVE",
-        "ACL LOG x",
-        "ACL LOG 5 5",
-        "ACL CAT nosuch",
-        "ACL CAT a b",
-        "ACL GENPASS 0",
-        "ACL GENPASS 5 5",
-        "ACL GENPASS x",
-        "ACL WHOAMI",
-        "ACL WHOAMI x",
-        "ACL NOSUCH",
-        "ACL",
-        "AUTH nobody x",
-        "AUTH x",
-        "AUTH a b c",
-        "HELLO 2 AUTH nobody x",
-        "CLIENT KILL USER nobody",
-    ] {
-        let [our, their] = clients.each_mut().map(|client| call(client, request));
-        assert_eq!(our, their, "{request}");
     }
 }
 
@@ -201,9 +197,8 @@ fn what_is_denied_is_denied_wherever_it_is_asked() {
         ("MULTI; SET a 2", "OK; QUEUED"),
     ]);
     server.order("ACL SETUSER u -set");
-    let told = client.ask("EXEC");
     let reason = "no longer allowed for the following reason: no permission to execute the command";
-    assert!(told.contains(reason), "{told}");
+    assert_contains(&client.ask("EXEC"), &[reason]);
     assert_eq!(server.ask("GET a"), "1");
     assert_contains(&server.ask("ACL LOG 1"), &["reason command context multi object set username u"]);
     assert_eq!(["acl_access_denied_cmd", "acl_access_denied_key"].map(|name| server.figure(name)), [4, 3]);
@@ -224,8 +219,7 @@ fn whoever_waits_or_listens_loses_it_with_the_right_to() {
     assert_eq!(waiter.hear(), "NOPERM User u has no permissions to run the 'blpop' command");
     assert_eq!(server.ask("LLEN l"), "1");
     let log = server.ask("ACL LOG 1");
-    assert!(log.contains("reason command context toplevel object blpop username u"), "{log}");
-    assert!(log.contains("cmd=blpop user=u"), "{log}");
+    assert_contains(&log, &["reason command context toplevel object blpop username u", "cmd=blpop user=u"]);
 
     let mut listener = server.log_in("u x");
     assert_eq!(listener.ask("SUBSCRIBE c"), "[subscribe c 1]");
@@ -274,10 +268,8 @@ const REPLICA_USER: &str = "user rep on >sync resetchannels -@all +psync +replco
 
 #[test]
 fn replicas_follow_as_a_user_that_may_do_no_more() {
+    skip_unless!(quorate_interop::is_redis_installed());
     for (primary, replica) in [(Ours, Redis), (Redis, Ours), (Ours, Ours)] {
-        if !quorate_interop::is_redis_installed() {
-            return;
-        }
         let leader = Server::configured(primary, &format!("repl-diskless-sync-delay 0\n{REPLICA_USER}"));
         leader.order("SET k v");
         let follower = Server::configured(replica, &format!("{}\nmasteruser rep\nmasterauth sync", leader.replicaof()));
@@ -372,8 +364,7 @@ fn a_user_that_may_only_publish_draws_no_password_and_starts_no_handover() {
         let rumour = hello(quorate_interop::free_port(), &"a".repeat(40), 0);
         let forgery = format!("signed 00 {}", rumour.replace(',', " "));
         let request = format!("handover {} {} 5000", sentinel.ask("SENTINEL MYID"), primary.info("run_id"));
-        let mut client = primary.connect();
-        client.order("AUTH news news");
+        let mut client = primary.log_in("news news");
         for text in [rumour, forgery, request] {
             client.call(&["PUBLISH", "__sentinel__:hello", &text]).unwrap();
         }

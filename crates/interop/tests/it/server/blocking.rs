@@ -48,7 +48,16 @@ fn clients_are_served_in_order_also_if_some_wait_in_several_slots() {
 }
 
 #[test]
-fn only_a_key_that_has_become_a_list_wakes_who_waits_for_one() {
+fn an_element_goes_from_hand_to_hand_across_slots() {
+    let server = start();
+    let mut clients = queue(&server, &["BLPOP none c 0", "BLMOVE b c LEFT RIGHT 0", "BRPOPLPUSH a b 0"]);
+    assert_eq!(server.ask("RPUSH a x"), "1");
+    assert_eq!(Vec::from_iter(clients.iter_mut().map(Client::hear)), ["[c x]", "x", "x"]);
+    assert_eq!(server.ask("EXISTS a b c"), "0");
+}
+
+#[test]
+fn waiting_ends_only_with_a_key_that_has_become_a_list_with_the_time_or_by_order() {
     let server = start();
     let mut watcher = server.connect();
     let mut client = server.connect();
@@ -59,22 +68,7 @@ fn only_a_key_that_has_become_a_list_wakes_who_waits_for_one() {
     await_blocked(&mut watcher, 1);
     assert_eq!(watcher.ask("DEL k; RPUSH other x; RENAME other k"), "1; 1; OK");
     assert_eq!(client.hear(), "[k x]");
-}
 
-#[test]
-fn an_element_goes_from_hand_to_hand_across_slots() {
-    let server = start();
-    let mut clients = queue(&server, &["BLPOP none c 0", "BLMOVE b c LEFT RIGHT 0", "BRPOPLPUSH a b 0"]);
-    assert_eq!(server.ask("RPUSH a x"), "1");
-    assert_eq!(Vec::from_iter(clients.iter_mut().map(Client::hear)), ["[c x]", "x", "x"]);
-    assert_eq!(server.ask("EXISTS a b c"), "0");
-}
-
-#[test]
-fn waiting_ends_with_the_time_or_when_somebody_says_so() {
-    let server = start();
-    let mut watcher = server.connect();
-    let mut client = server.connect();
     let id = client.ask("CLIENT ID");
     assert_eq!(client.ask("BLPOP k 0.01"), "nil");
     assert_eq!(client.ask("BLMOVE k d LEFT LEFT 0.01"), "nil");

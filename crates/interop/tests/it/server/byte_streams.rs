@@ -4,10 +4,10 @@
 //! `QUORATE_SEED` is the first seed, and `QUORATE_STREAMS` their number.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Hosts, Make, Server, TIMEOUT, Talk, await_data, pause, setting};
+use quorate_interop::{Hosts, Make, Server, TIMEOUT, Talk, Wire, await_data, pause, setting};
 use quorate_stdx::Rng;
 
 /// `S` stands for the key of a string, `L` for that of a list, and `V` for a value. `;` separates requests.
@@ -119,9 +119,8 @@ impl Stream {
 
     /// Sends the stream with this ending, and returns all bytes that come back.
     fn play(&self, address: SocketAddr, ending: &Ending) -> Vec<u8> {
-        let mut socket = TcpStream::connect(address).unwrap();
+        let Wire(mut socket) = Wire::to(address);
         socket.set_nodelay(true).unwrap();
-        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut start = 0;
         for (index, cut) in self.cuts.iter().enumerate() {
             socket.write_all(&self.bytes[std::mem::replace(&mut start, *cut)..*cut]).unwrap();

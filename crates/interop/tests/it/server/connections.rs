@@ -109,7 +109,7 @@ fn a_server_survives_clients_that_leave_in_any_way() {
 }
 
 #[test]
-fn a_client_that_closes_its_side_gets_the_answers_that_wait() {
+fn a_client_that_closes_its_side_gets_the_answers_that_wait_and_those_before_a_request_that_blocks() {
     let server = Server::start(&["--network-threads", "1"]);
     let value = "x".repeat(1 << 20);
     server.order(&format!("SET k {value}"));
@@ -122,16 +122,12 @@ fn a_client_that_closes_its_side_gets_the_answers_that_wait() {
     wire.close_side();
     assert_eq!(wire.rest().len(), COUNT * ("$1048576\r\n".len() + value.len() + 2));
     assert_eq!(server.ask("PING"), "PONG");
-}
 
-#[test]
-fn it_also_gets_those_before_a_request_that_blocks() {
-    let server = Server::start(&["--network-threads", "1"]);
     for count in 1..=20 {
         let mut wire = server.wire();
         // The server finds the requests and the end together.
         server.signal("-STOP");
-        wire.say("INCR k\r\nWAIT 1 0");
+        wire.say("INCR count\r\nWAIT 1 0");
         wire.close_side();
         server.signal("-CONT");
         assert_eq!(wire.rest(), format!(":{count}\r\n"));

@@ -135,9 +135,8 @@ fn real_redis_goes_on_with_our_files_and_we_with_its() {
             assert_eq!(server.ask("FCALL twice 0 21"), "42");
             server.ask("BGREWRITEAOF");
             // Redis counts a rewrite when it begins.
-            await_that("the file is rewritten", || {
-                ["aof_rewrites", "aof_rewrite_in_progress"].map(|field| server.info(field)) == ["1", "0"]
-            });
+            server.await_info("aof_rewrites", "1");
+            server.await_info("aof_rewrite_in_progress", "0");
             assert_eq!(server.ask("RPUSH behind-the-base 1; LPOP behind-the-base"), "1; 1");
             let manifest = server.directory().join("appendonlydir/appendonly.aof.manifest");
             for mut checker in [quorate("check-aof"), Command::new("redis-check-aof")] {
@@ -154,10 +153,8 @@ fn a_file_that_grows_is_rewritten_after_each_start() {
     let mut server = Server::start(&options);
     for size in [20_000, 100_000] {
         server.order(&format!("SET key {}", "v".repeat(size)));
-        await_that("the file is rewritten", || {
-            let [count, is_busy] = ["aof_rewrites", "aof_rewrite_in_progress"].map(|field| server.info(field));
-            count != "0" && is_busy == "0"
-        });
+        await_that("the file is rewritten", || server.figure("aof_rewrites") > 0);
+        server.await_info("aof_rewrite_in_progress", "0");
         server.restart();
     }
 }
@@ -191,9 +188,8 @@ fn after_a_crash_both_sides_go_on_where_they_were() {
     assert_eq!(replica.key_count(), 201);
     await_data("the replica has all writes", || offset(&replica) >= offset(&primary));
     primary.restart();
-    await_that("the replica is up with the new primary", || {
-        replica.is_linked() && primary.info("connected_slaves") == "1"
-    });
+    primary.await_info("connected_slaves", "1");
+    replica.await_link();
     assert_eq!(primary.info("sync_full"), "0", "a primary must send no snapshot after a crash");
     assert_eq!(primary.info("sync_partial_ok"), "1");
     primary.order("SET after 1");

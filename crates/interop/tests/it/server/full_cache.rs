@@ -8,8 +8,8 @@ use quorate_interop::{Hosts, Talk, await_data, await_that, memory_of};
 const LIMIT: u64 = 32 << 20;
 const CACHE: &str = "--maxmemory 32mb --maxmemory-policy allkeys-lru --rdbcompression no --network-threads 1";
 
-fn options(more: &str) -> Vec<&str> {
-    CACHE.split(' ').chain(more.split_whitespace()).collect()
+fn start(replicas: usize, more: &str) -> Hosts {
+    Hosts::replicated(replicas, &Vec::from_iter(CACHE.split(' ').chain(more.split_whitespace())))
 }
 
 /// Sets the keys with these numbers. Names and values have about the given lengths.
@@ -34,7 +34,7 @@ fn assert_keeps(cache: &Hosts, keys: usize) {
 
 #[test]
 fn a_replica_that_stalls_in_its_full_sync_and_then_leaves_costs_no_keys() {
-    let cache = Hosts::replicated(0, &options("--repl-backlog-size 16kb"));
+    let cache = start(0, "--repl-backlog-size 16kb");
     let keys = fill(&cache, 8, 10_000);
     let mut replica = cache.node(0).connect();
     replica.order("REPLCONF capa eof");
@@ -52,14 +52,14 @@ fn a_replica_that_stalls_in_its_full_sync_and_then_leaves_costs_no_keys() {
 
 #[test]
 fn a_backlog_as_large_as_the_limit_leaves_most_keys() {
-    let cache = Hosts::replicated(1, &options("--repl-backlog-size 32mb"));
+    let cache = start(1, "--repl-backlog-size 32mb");
     assert!(fill(&cache, 8, 10_000) as u64 > LIMIT / 10_000 / 2);
 }
 
 #[test]
 fn the_names_that_a_slow_snapshot_remembers_cost_no_keys() {
     for order in ["BGSAVE", "BGREWRITEAOF"] {
-        let cache = Hosts::replicated(0, &options("--rdb-key-save-delay 1000000"));
+        let cache = start(0, "--rdb-key-save-delay 1000000");
         let keys = fill(&cache, 4000, 1);
         assert!(cache.node(0).ask(order).contains("started"));
         write(&cache, 100_000..102_000, 4000, 1);
@@ -70,7 +70,7 @@ fn the_names_that_a_slow_snapshot_remembers_cost_no_keys() {
 #[test]
 fn the_resident_memory_stays_near_the_limit_when_values_change_their_size() {
     for (first, second) in [(20_000, 6000), (20_000, 100_000), (1000, 20_000)] {
-        let cache = Hosts::replicated(0, &options("--maxmemory-policy allkeys-random"));
+        let cache = start(0, "--maxmemory-policy allkeys-random");
         let resident = || memory_of(cache.node(0).pid(), "RssAnon");
         let before = resident();
         fill(&cache, 8, first);
@@ -84,7 +84,7 @@ fn the_resident_memory_stays_near_the_limit_when_values_change_their_size() {
 
 #[test]
 fn it_also_does_while_small_values_are_replaced_as_fast_as_possible() {
-    let cache = Hosts::replicated(0, &options("--maxmemory-policy allkeys-random"));
+    let cache = start(0, "--maxmemory-policy allkeys-random");
     let before = cache.node(0).peak_memory();
     fill(&cache, 8, 200);
     write(&cache, 1_000_000..1_000_000 + LIMIT / 2000, 8, 2000);
@@ -94,8 +94,7 @@ fn it_also_does_while_small_values_are_replaced_as_fast_as_possible() {
 
 #[test]
 fn and_while_such_writes_are_replayed_from_the_append_only_file() {
-    let options = options("--maxmemory-policy allkeys-random --appendonly yes --auto-aof-rewrite-percentage 0");
-    let mut cache = Hosts::replicated(1, &options);
+    let mut cache = start(1, "--maxmemory-policy allkeys-random --appendonly yes --auto-aof-rewrite-percentage 0");
     let before = cache.node(0).peak_memory();
     fill(&cache, 8, 20_000);
     for (first, size) in [(100_000, 6000), (200_000, 12_000), (300_000, 8000)] {
@@ -109,7 +108,7 @@ fn and_while_such_writes_are_replayed_from_the_append_only_file() {
 
 #[test]
 fn a_replica_that_falls_behind_leaves_the_stream_at_its_primary() {
-    let cache = Hosts::replicated(1, &options(""));
+    let cache = start(1, "");
     let unapplied = || cache.figure(1, "slave_read_repl_offset") - cache.figure(1, "slave_repl_offset");
     cache.node(1).order("CLIENT PAUSE 60000 WRITE");
     write(&cache, 0..1000, 8, 10_000);

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use quorate_client::Client;
 use quorate_interop::peers::has_program;
-use quorate_interop::{Server, Talk, await_that, field};
+use quorate_interop::{Server, Talk, await_that, field, skip_unless};
 
 /// The most that ten times the size may multiply the cost of a request by. A tree grows by a few levels.
 const GROWTH_MAX: f64 = 1.85;
@@ -34,15 +34,12 @@ fn each(numbers: Range<usize>, text: &str) -> String {
 }
 
 impl Meter {
-    fn start() -> Option<Meter> {
-        if !has_program("valgrind") {
-            return None;
-        }
+    fn start() -> Meter {
         let server = Server::start(&["--network-threads", "1", "--io-uring", "no", "--hz", "1"]);
         let file = format!("--callgrind-out-file={}/count", server.directory().display());
         let words = "valgrind --quiet --tool=callgrind --separate-threads=yes --dump-before=*lolwut::lolwut*";
         let server = server.under(words.split(' ').chain([&*file]).map(Into::into).collect());
-        Some(Meter { client: server.connect(), server, counts: 0, findings: Vec::new() })
+        Meter { client: server.connect(), server, counts: 0, findings: Vec::new() }
     }
 
     /// The instructions that the requests take. All come in one pipeline, so the thread doesn't idle between them.
@@ -161,7 +158,8 @@ fn clients(meter: &mut Meter) {
 
 #[test]
 fn requests_cost_about_the_same_when_a_list_has_ten_times_its_size() {
-    let Some(mut meter) = Meter::start() else { return };
+    skip_unless!(has_program("valgrind"));
+    let mut meter = Meter::start();
     for lists in [keys, users, streams, clients] {
         lists(&mut meter);
     }

@@ -14,7 +14,7 @@ fn answer_until_closed(server: &Server, text: &str) -> String {
 const COMMAND: &str = "\r\nINCR smuggled\r\n";
 
 #[test]
-fn an_http_request_runs_no_command_and_is_logged() {
+fn an_http_request_runs_no_command_even_with_a_password_and_is_logged() {
     let server = Server::start(&[]);
     let requests = [
         "POST / HTTP/1.1\r\n",
@@ -33,11 +33,7 @@ fn an_http_request_runs_no_command_and_is_logged() {
     }
     server.await_log("Possible SECURITY ATTACK detected: 127.0.0.1:");
     assert_eq!(server.log().matches("SECURITY ATTACK").count(), 1, "a web page could fill the log");
-}
 
-#[test]
-fn an_http_request_can_bring_no_password() {
-    let server = Server::start(&[]);
     server.order("CONFIG SET requirepass secret");
     for request in ["POST / HTTP/1.1\r\n", "GET / HTTP/1.1\r\nHost: localhost\r\n"] {
         let body = format!("{request}\r\nAUTH secret{COMMAND}");

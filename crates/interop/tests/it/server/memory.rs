@@ -28,8 +28,7 @@ fn keys_keep_their_budget_and_defragmentation_returns_the_memory_of_their_tables
     for_keys(&server, (0..KEYS).filter(|number| number % 100 != 0), "DEL", None);
     // The tables had more than 4 MiB.
     await_that("their gaps count as free", || server.figure("used_memory") < used + (2 << 20));
-    let order = "CONFIG SET active-defrag-ignore-bytes 1 active-defrag-cycle-min 25 activedefrag yes";
-    server.order(order);
+    server.order("CONFIG SET active-defrag-ignore-bytes 1 active-defrag-cycle-min 25 activedefrag yes");
     await_that("their pages are free", || server.figure("allocator_active") < active + (4 << 20));
     assert_eq!(server.ask("DBSIZE"), (KEYS / 100).to_string());
 }
@@ -48,14 +47,13 @@ fn what_deletions_have_left_sparse_becomes_dense_and_stays_the_same() {
     let digest = client.must("DEBUG DIGEST");
     let active = client.figure("allocator_active");
     assert!(sparse > 0.5, "{sparse}");
-    let write = |_, traffic: &Traffic| {
-        let mut writer = server.connect();
+    let write = |mut writer: Client, traffic: &Traffic| {
         for round in (0_u64..).take_while(|_| traffic.goes_on()) {
             writer.order(&format!("SET busy:{} {round}", round % 50));
             assert_eq!(writer.ask(&format!("GETDEL busy:{}", round % 50)), round.to_string());
         }
     };
-    Traffic::during(0..1, write, |_| {
+    Traffic::during([server.connect()], write, |_| {
         // Defragmentation is stopped in the middle of a pass, and then started with a larger share of a processor. It
         // must continue at once. Only after a complete pass may it pause for 20 seconds, because the remaining waste
         // then counts as immovable.
@@ -140,15 +138,10 @@ fn an_empty_server_has_begun_few_huge_pages() {
 }
 
 #[test]
-fn an_empty_server_has_no_huge_page() {
+fn an_empty_server_has_no_huge_page_and_info_and_memory_stats_agree_about_it() {
     let server = Server::start(&[]);
     let memory = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", server.pid())).unwrap();
     assert_eq!(memory.lines().find_map(|line| line.strip_prefix("AnonHugePages:")).map(str::trim), Some("0 kB"));
-}
-
-#[test]
-fn info_and_memory_stats_agree_about_the_memory_at_the_start() {
-    let server = Server::start(&[]);
     let stats = fields(&server.connect().reply("MEMORY STATS"));
     assert_eq!(server.figure("used_memory_startup").to_string(), stats["startup.allocated"]);
 }
