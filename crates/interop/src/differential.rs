@@ -108,17 +108,11 @@ pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
     let redis = start(Make::Redis88)?;
     let ours = Server::start(options);
     let (syntaxes, servers) = match source {
-        Source::Syntax | Source::Cases => {
-            (syntax::common(&mut valkey.connect(), &mut redis.connect()), [valkey, redis, ours])
-        }
-        Source::Plain => (
-            syntax::common(&mut valkey.connect(), &mut redis.connect()),
-            [Server::start(options), Server::start(options), ours],
-        ),
+        Source::Syntax | Source::Cases => (syntax::common(&valkey, &redis), [valkey, redis, ours]),
+        Source::Plain => (syntax::common(&valkey, &redis), [Server::start(options), Server::start(options), ours]),
         Source::Only(version) => {
             let (own, other) = if version == Make::Valkey { (valkey, redis) } else { (redis, valkey) };
-            let syntaxes = syntax::of_data(&mut own.connect(), &mut other.connect(), &mut ours.connect());
-            (syntaxes, [own, start(version)?, ours])
+            (syntax::of_data(&own, &other, &ours), [own, start(version)?, ours])
         }
     };
     let mut requests = Requests::new(seed, syntaxes);

@@ -7,10 +7,10 @@ use std::os::fd::OwnedFd;
 use std::process::{Command, ExitStatus};
 use std::time::Instant;
 
-use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 
+use crate::deadline::comes_true;
 use crate::{Process, Shared, TIMEOUT, assert_in_time, pause};
 
 /// A program and its terminal. The program ends with the test.
@@ -81,12 +81,9 @@ impl PseudoTerminal {
         tcsetwinsize(&self.line, size(columns, rows)).expect("a terminal has a size");
     }
 
-    /// Sends a signal to the program.
-    ///
-    /// # Panics
-    /// If the program has ended.
-    pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("the process runs");
+    /// Sends a signal such as `-TERM` to the program, which must run.
+    pub fn signal(&self, signal: &str) {
+        self.child.signal(signal);
     }
 
     /// Waits until the program ends.
@@ -95,11 +92,7 @@ impl PseudoTerminal {
     /// If it runs for another 60 s. Also if it leaves the terminal in raw mode, on the alternate screen or without a
     /// cursor.
     pub fn end(mut self) -> ExitStatus {
-        let deadline = Instant::now() + 2 * TIMEOUT;
-        while !self.child.has_ended() {
-            assert_in_time!(Instant::now() < deadline, "the program does not end:\n{}", self.text());
-            pause();
-        }
+        assert_in_time!(comes_true(|| self.child.has_ended()), "the program does not end:\n{}", self.text());
         let modes = tcgetattr(&self.line).expect("a terminal has settings").local_modes;
         let usual = LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
         assert!(modes.contains(usual), "the program left the terminal in raw mode: {modes:?}");
@@ -108,10 +101,7 @@ impl PseudoTerminal {
             !parser.screen().alternate_screen() && !parser.screen().hide_cursor()
         };
         // The last output may still be on its way.
-        while !is_given_back() {
-            assert!(Instant::now() < deadline, "the program did not restore the screen:\n{}", self.text());
-            pause();
-        }
+        assert!(comes_true(is_given_back), "the program did not restore the screen:\n{}", self.text());
         self.child.wait().expect("it is a child process")
     }
 }

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use quorate_client::Reply;
 
 use super::syntax;
-use crate::Make;
-use crate::server::Server;
+use crate::{Make, Server, Talk as _};
 
 /// One line for each thing that Quorate lacks: `command NAME`, `option COMMAND WORD` or `directive NAME`. If the
 /// reference is not installed, prints a line and returns `None`.
@@ -16,11 +15,10 @@ use crate::server::Server;
 pub fn lacking(version: Make) -> Option<BTreeSet<String>> {
     let reference = Server::of(version, &[])?;
     let server = Server::start(&[]);
-    let mut theirs = reference.connect();
     let mut ours = server.connect();
-    let known = syntax::read(&mut ours);
+    let known = syntax::read(&server);
     let mut lines = BTreeSet::new();
-    for syntax in syntax::read(&mut theirs) {
+    for syntax in syntax::read(&reference) {
         let name = syntax.command.replace(' ', "|");
         if known.iter().any(|known| known.command == syntax.command) {
             lines.extend(syntax.words_not_in(&known).iter().map(|word| format!("option {name} {word}")));
@@ -28,9 +26,9 @@ pub fn lacking(version: Make) -> Option<BTreeSet<String>> {
             lines.insert(format!("command {name}"));
         }
     }
-    let all = theirs.call(&["CONFIG", "GET", "*"]).expect("the server answers");
+    let all = reference.connect().reply("CONFIG GET *");
     for name in all.pairs().map(|(name, _)| name.text()) {
-        if ours.call(&["CONFIG", "GET", &name]).expect("the server answers") == Reply::Array(Vec::new()) {
+        if ours.reply_to(&["CONFIG", "GET", &name]) == Reply::Array(Vec::new()) {
             lines.insert(format!("directive {name}"));
         }
     }

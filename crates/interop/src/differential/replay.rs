@@ -53,7 +53,7 @@ pub fn compare_replays(rounds: usize, seed: u64) {
     let own = ["--appendonly", "yes", "--appendfsync", "no", "--enable-debug-command", "yes", "--import-mode", imports];
     let server = Server::start(&[OPTIONS, &own].concat());
     let mut client = server.connect();
-    let mut syntaxes = syntax::read(&mut client);
+    let mut syntaxes = syntax::read(&server);
     syntaxes.retain(syntax::Syntax::is_data);
     expect_success(&mut client, &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
     expect_success(&mut client, &["FUNCTION", "LOAD", LIBRARY]);
@@ -66,7 +66,7 @@ pub fn compare_replays(rounds: usize, seed: u64) {
         }
         let before = run.data();
         run.set_clock(if round % 2 == 0 { LATER } else { run.passed });
-        assert_eq!(run.client.ask("DEBUG LOADAOF"), "OK");
+        run.client.order("DEBUG LOADAOF");
         for ((read, before), (_, after)) in before.iter().zip(&run.data()) {
             let rule = READS.iter().find(|(form, _)| form.split(' ').next() == read.split(' ').next());
             let are_alike = before == after || rule.is_some_and(|(_, rule)| rule.are_alike(before, after));
@@ -140,7 +140,7 @@ impl Run {
     }
 
     fn set_clock(&mut self, offset: i64) {
-        assert_eq!(self.client.ask(&format!("CONFIG SET wall-clock-offset {offset}")), "OK");
+        self.client.order(&format!("CONFIG SET wall-clock-offset {offset}"));
     }
 
     /// Reads all data, at a time at which none has expired. The digest lacks the times of expiry and the groups of streams.

@@ -8,9 +8,8 @@ use quorate_client::{Client, Reply};
 use super::comparison::Rule;
 use super::report::{line, shown};
 use super::requests::{Request, Requests};
-use super::syntax;
 use super::values::LETTERS;
-use super::{CLEAN, OPTIONS, expect_success};
+use super::{CLEAN, OPTIONS, expect_success, syntax};
 use crate::router::{pipeline, words};
 use crate::{Make, Server, Talk, await_that};
 
@@ -46,7 +45,7 @@ pub fn compare_replicas(make: Make, count: usize, seed: u64) -> Option<()> {
     let servers = [primary, Server::of(make, &options)?, Server::start(&options)];
     let mut clients = servers.each_ref().map(Server::connect);
     // Without another reference, all commands have the same weight.
-    let syntaxes = syntax::of_data(&mut servers[0].connect(), &mut clients[0], &mut servers[2].connect());
+    let syntaxes = syntax::of_data(&servers[0], &servers[0], &servers[2]);
     let mut requests = Requests::new(seed, syntaxes);
     let mut past = Vec::new();
     for round in 0..count / ROUND {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_client::{Client, Reply};
+use quorate_client::Reply;
+
+use crate::{Server, Talk as _};
 
 /// Commands that are never sent, with the reason. A container stands for all of its subcommands.
 const EXCLUDED: &[(&str, &[&str])] = &[
@@ -88,7 +90,7 @@ impl Syntax {
 ///
 /// # Panics
 /// If a server does not answer.
-pub(super) fn common(one: &mut Client, other: &mut Client) -> Vec<Syntax> {
+pub(super) fn common(one: &Server, other: &Server) -> Vec<Syntax> {
     let known = read(other);
     let mut common = read(one);
     common.retain(|syntax| !syntax.is_excluded() && known.iter().any(|known| known.command == syntax.command));
@@ -99,7 +101,7 @@ pub(super) fn common(one: &mut Client, other: &mut Client) -> Vec<Syntax> {
 
 /// The commands for data that `own` and Quorate have, as `own` describes them. Those that `other` lacks in whole or in
 /// part are sent more often.
-pub(super) fn of_data(own: &mut Client, other: &mut Client, ours: &mut Client) -> Vec<Syntax> {
+pub(super) fn of_data(own: &Server, other: &Server, ours: &Server) -> Vec<Syntax> {
     let others = read(other);
     let mut syntaxes = common(own, ours);
     syntaxes.retain(Syntax::is_data);
@@ -115,9 +117,8 @@ fn tokens(arguments: &[Argument]) -> BTreeSet<String> {
     own.chain(arguments.iter().flat_map(|argument| tokens(&argument.parts))).collect()
 }
 
-pub(super) fn read(client: &mut Client) -> Vec<Syntax> {
-    let reply = client.call(&["COMMAND", "DOCS"]).expect("the server answers");
-    commands(&reply)
+pub(super) fn read(server: &Server) -> Vec<Syntax> {
+    commands(&server.connect().reply("COMMAND DOCS"))
 }
 
 fn commands(docs: &Reply) -> Vec<Syntax> {

@@ -16,7 +16,9 @@ use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::slot;
 use quorate_interop::dashboard::{Dashboard, TOKEN};
 use quorate_interop::sentinels::NAME;
-use quorate_interop::{Hosts, Make, Server, Talk, await_that, fake, free_port, localhost, tests};
+use quorate_interop::{
+    Hosts, Make, Server, Talk, assert_contains, await_result, await_that, fake, free_port, localhost, tests,
+};
 use serde_json::{Value, json};
 
 fn remove_dead_node(browser: &Browser, dashboard: &Dashboard, killed: SocketAddr) {
@@ -115,11 +117,8 @@ fn strangers_can_neither_read_nor_act() {
         }
     }
     let (_, head, page) = dashboard.get("/", &own);
-    let protections =
-        ["script-src 'self'", "default-src 'none'", "frame-ancestors 'none'", "nosniff", "no-store", "same-origin"];
-    for said in protections {
-        assert!(head.contains(said), "{said}: {head}");
-    }
+    assert_contains(&head, &["script-src 'self'", "default-src 'none'", "frame-ancestors 'none'"]);
+    assert_contains(&head, &["nosniff", "no-store", "same-origin"]);
     assert!(!page.contains("http:") && !page.contains("https:"), "the page must load nothing from other hosts");
     let wish = json!({ "wish": "rebalance" });
     let kind = "Content-Type: application/json\r\n";
@@ -205,11 +204,7 @@ fn two_hundred_nodes_are_drawn_fast_enough() {
         const step = () => { frames += 1; const spent = performance.now() - start;
             spent < 2000 ? requestAnimationFrame(step) : done(Math.round(1000 * frames / spent)) };
         requestAnimationFrame(step) })";
-    let mut best = 0;
-    await_that("the page draws 30 frames per second", || {
-        best = best.max(browser.run(rate).as_u64().unwrap());
-        best >= 30
-    });
+    let best = await_result("the page draws 30 frames per second", || browser.run(rate), |it| it.as_u64() >= Some(30));
     println!("the page draws 200 nodes {best} times per second");
     browser.save_picture("two-hundred.png");
     assert_eq!(browser.console_errors(), Vec::<String>::new());
@@ -279,20 +274,17 @@ fn rebalance(nodes: &[SocketAddr], options: &[&str], how: &str) {
         is_complete(state) && seen.len() == nodes.len() && seen.iter().all(|node| node["recent"].is_object())
     });
     let action = json!({ "action": "rebalance" });
-    let mut status = 0;
-    let mut plan = json!(null);
-    await_that("every node has reported its slots", || {
-        (status, plan) = dashboard.order("/api/plan", &action);
+    let is_known = |(_, plan): &(u16, Value)| {
         !plan["error"].as_str().is_some_and(|error| error.ends_with("slots have no owner that answers"))
-    });
+    };
+    let plan = || dashboard.order("/api/plan", &action);
+    let (status, first) = await_result("every node has reported its slots", plan, is_known);
     let expected = format!("Moving 60 slots from {} to {} {how}", nodes[1], nodes[0]);
-    assert_eq!((status, &plan["steps"]), (200, &json!([expected])), "{plan}");
+    assert_eq!((status, &first["steps"]), (200, &json!([expected])), "{first}");
     let begun = dashboard.state().unwrap()["now"].as_i64().unwrap();
     dashboard.carry_out(&action);
-    await_that("all nodes know the new owner, and no move is left", || {
-        let (_, answer) = dashboard.order("/api/plan", &action);
-        answer["error"] == "every primary has its share already"
-    });
+    let is_even = |(_, plan): &(u16, Value)| plan["error"] == "every primary has its share already";
+    await_result("all nodes know the new owner, and no move is left", plan, is_even);
     expect_no_load_since(&dashboard, begun);
 }
 

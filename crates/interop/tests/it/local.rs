@@ -15,8 +15,9 @@ use quorate_interop::dashboard::count_up;
 use quorate_interop::harness::{Lan, are_possible};
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
-    Hosts, Make, Process, Ran, Server, Talk, Traffic, assert_begins, assert_contains, await_data, await_that, binary,
-    connect, free_port, http, is_redis_installed, localhost, quorate, repository, skip_unless, try_ask,
+    Hosts, Make, Process, Ran, Server, Talk, Traffic, assert_begins, assert_contains, await_data, await_result,
+    await_that, binary, connect, free_port, http, is_redis_installed, localhost, quorate, repository, skip_unless,
+    try_ask,
 };
 use serde_json::Value;
 
@@ -29,10 +30,8 @@ fn state(port: u16) -> Value {
 }
 
 fn await_healthy(port: u16, nodes: usize) {
-    await_that("the page shows healthy nodes", || {
-        let state = state(port);
-        state["verdict"] == "healthy" && count_up(&state) == nodes
-    });
+    let is_healthy = |state: &Value| state["verdict"] == "healthy" && count_up(state) == nodes;
+    await_result("the page shows healthy nodes", || state(port), is_healthy);
 }
 
 #[test]
@@ -101,10 +100,8 @@ fn servers_and_sentinels_serve_the_dashboard_of_what_they_belong_to() {
     let Some(all) = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 2], "") else { return };
     let watch = format!("sentinel monitor {NAME} 127.0.0.1 {} 2\ndashboard {port}", all.servers[0].port());
     let _third = Server::sentinel(Make::Ours, &watch);
-    await_that("the page of a Sentinel shows all nodes", || {
-        let state = state(port);
-        count_up(&state) == 5 && state["groups"][0]["name"] == NAME
-    });
+    let has_all = |state: &Value| count_up(state) == 5 && state["groups"][0]["name"] == NAME;
+    await_result("the page of a Sentinel shows all nodes", || state(port), has_all);
 }
 
 #[test]
@@ -220,18 +217,18 @@ fn nodes_that_do_not_become_healthy_in_time_are_stopped() {
     std::fs::write(&program, script).unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
     let up = local.try_up(&format!("replication --nodes 2 --binary {} --within 2", program.display()));
-    for reason in &["is not healthy after 2 s", "All nodes were stopped"] {
-        up.require_refusal(reason);
-    }
+    up.require_refusal("is not healthy after 2 s");
+    up.require_refusal("All nodes were stopped");
     require_all(&local, 2, "is down");
 }
 
-/// `up` must run two nodes in the foreground, and stop them when it gets the signal.
-pub(crate) fn require_end_by_signal(local: &Hosts, up: &mut Command, signal: &str) {
+/// `up` must run two nodes in the foreground. After `meanwhile`, it gets the signal, and must stop all nodes.
+pub(crate) fn require_end_by_signal(local: &Hosts, up: &mut Command, signal: &str, meanwhile: impl FnOnce(&Process)) {
     let mut up = Process::start(up.current_dir(local.place()).stdout(Stdio::piped()));
     let mut lines = BufReader::new(up.stdout.take().unwrap()).lines().map_while(Result::ok);
     assert!(lines.any(|line| line == "Ctrl+C stops all nodes"), "the command has ended");
     require_all(local, 2, "runs");
+    meanwhile(&up);
     up.signal(signal);
     assert_eq!(up.await_end(), Some(0));
     require_all(local, 2, "is down");
@@ -241,13 +238,13 @@ pub(crate) fn require_end_by_signal(local: &Hosts, up: &mut Command, signal: &st
 fn in_the_foreground_the_nodes_end_with_the_command() {
     let local = Hosts::for_trial();
     let mut up = quorate(&format!("up redlock --nodes 2 --foreground --port {}", local.first_port()));
-    require_end_by_signal(&local, &mut up, "-INT");
+    require_end_by_signal(&local, &mut up, "-INT", |_| {});
 }
 
 #[test]
 fn lock_servers_grant_locks_at_once_and_keep_their_remedies_in_their_files() {
     let local = Hosts::up("redlock");
-    let ask = |request| quorate_interop::try_ask(quorate_interop::localhost(local.first_port()), request);
+    let ask = |request| try_ask(localhost(local.first_port()), request);
     assert_eq!(ask("SET lock me NX PX 1000; CONFIG GET ttl-clock"), "OK; [ttl-clock steady]");
     let info = ask("INFO server");
     let file = quorate_stdx::info::field(&info, "config_file").unwrap();
@@ -260,11 +257,10 @@ fn the_commands_that_it_prints_work_as_they_are() {
     let mut up = quorate(&format!("up replication --nodes 2 --port {} --dir", local.first_port()));
     let said = Ran::of(up.arg("my nodes").current_dir(local.place())).must();
     // The program is not on the PATH, and a part of each line is a comment.
-    let run = |line: &str| Ran::of(Command::new("sh").args(["-c", line]).current_dir(local.place()));
-    let commands = Vec::from_iter(said.lines().filter(|line| line.contains("  # ")).map(run));
+    let commands = Vec::from_iter(said.lines().filter(|line| line.contains("  # ")));
     assert_eq!(commands.len(), 4, "{said}");
-    for ran in &commands {
-        ran.require(0, "");
+    for line in commands {
+        Ran::of(Command::new("sh").args(["-c", line]).current_dir(local.place())).must();
     }
     assert!(!local.place().join("my nodes").exists());
 }

@@ -12,7 +12,8 @@ use std::process::{Command, Stdio};
 
 use quorate_interop::peers::has_program;
 use quorate_interop::{
-    Process, Ran, await_that, build_package, free_port, localhost, peers, repository, skip_unless, try_ask,
+    Process, Ran, assert_contains, await_that, build_package, free_port, localhost, peers, repository, skip_unless,
+    try_ask,
 };
 use serde_json::Value;
 
@@ -33,11 +34,8 @@ fn the_debian_package_has_its_files_and_its_samples_start() {
     let packages: Vec<PathBuf> = std::fs::read_dir(place.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
     let [package] = &packages[..] else { panic!("{packages:?}") };
     let said = must(Command::new("dpkg-deb").arg("--info").arg(package));
-    let expected_lines =
-        ["Package: quorate", "Version: ", "Depends: libc6", "Recommends: redis-tools", "conffiles", "postinst"];
-    for line in expected_lines {
-        assert!(said.contains(line), "{line}: {said}");
-    }
+    assert_contains(&said, &["Package: quorate", "Version: ", "Depends: libc6", "Recommends: redis-tools"]);
+    assert_contains(&said, &["conffiles", "postinst"]);
     let manual = read("docs/install.md");
     let glibc = manual.split_once("glibc ").unwrap().1.split(' ').next().unwrap();
     assert!(said.contains(&format!("libc6 (>= {glibc}),")), "the manual promises glibc {glibc}: {said}");

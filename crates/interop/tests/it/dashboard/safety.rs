@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::Dashboard;
-use quorate_interop::{Hosts, await_that, fake, free_port, is_measurement, localhost, skip_unless};
+use quorate_interop::{Hosts, await_result, fake, free_port, is_measurement, localhost, skip_unless};
 
 const ZONES: [&str; 3] = ["eu-a", "eu-b", "eu-c"];
 const SURVIVES: &str = "#survival .word";
@@ -32,11 +32,7 @@ fn await_page(browser: &Browser, name: &str, verdict: &str, running_count: usize
 }
 
 fn kill_primary(store: &mut Hosts) {
-    let mut primaries = Vec::new();
-    await_that("one host leads", || {
-        (primaries, _) = store.owners_and_others();
-        primaries.len() == 1
-    });
+    let (primaries, _) = await_result("one host leads", || store.owners_and_others(), |(owners, _)| owners.len() == 1);
     store.kill_together(&primaries);
 }
 

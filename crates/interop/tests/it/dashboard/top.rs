@@ -5,7 +5,6 @@ use std::process::Command;
 
 use quorate_interop::pseudo_terminal::PseudoTerminal;
 use quorate_interop::{Make, Ran, Server, quorate};
-use rustix::process::Signal;
 
 const STANDARD: (u16, u16) = (80, 24);
 
@@ -43,11 +42,11 @@ fn a_deployment_is_shown_as_it_changes() {
 fn the_terminal_is_given_back_on_every_way_out() {
     let server = Server::start(&[]);
     let address = server.address().to_string();
-    for (signal, status) in [(Signal::TERM, 143), (Signal::HUP, 129), (Signal::INT, 130), (Signal::QUIT, 131)] {
+    for (signal, status) in [("-TERM", 143), ("-HUP", 129), ("-INT", 130), ("-QUIT", 131)] {
         let mut terminal = PseudoTerminal::start(&top(&address), STANDARD);
         terminal.await_text("healthy");
         terminal.signal(signal);
-        assert_eq!(terminal.end().code(), Some(status), "{signal:?}");
+        assert_eq!(terminal.end().code(), Some(status), "{signal}");
     }
     // In raw mode, Ctrl-C arrives as a key and not as a signal.
     let mut terminal = PseudoTerminal::start(&top(&address), STANDARD);

@@ -103,9 +103,9 @@ fn a_dead_server_is_removed_and_the_last_one_stays() {
 fn without_an_address_and_a_deployment_the_views_say_what_to_give() {
     let local = Hosts::for_trial();
     for view in ["status", "top", "dashboard"] {
-        for text in &["no deployment in quorate-local", "HOST:PORT"] {
-            local.tool(view).require(64, text);
-        }
+        let ran = local.tool(view);
+        ran.require(64, "no deployment in quorate-local");
+        ran.require(64, "HOST:PORT");
     }
     local.tool("up sentinel --self-forming").require_refusal("only a cluster");
 }

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use quorate_advice::{Advice, Step};
 use quorate_interop::cluster::addresses;
-use quorate_interop::{Ran, Server, await_that, binary, tool, try_ask};
+use quorate_interop::{Ran, Server, await_result, binary, tool, try_ask};
 use quorate_topology::recovery::Trouble;
 
 use crate::production::clones;
@@ -73,27 +73,20 @@ fn status<'s>(servers: impl IntoIterator<Item = &'s Server>) -> Ran {
     tool(&format!("status {}", addresses(servers).join(" ")))
 }
 
-/// Returns the first report that fits. The output of a failed test has all others.
+/// Returns the first report that fits. The output of a failed test has it too.
 #[track_caller]
 fn await_status<'s>(servers: impl IntoIterator<Item = &'s Server>, what: &str, fits: impl Fn(&Ran) -> bool) -> String {
     let servers = Vec::from_iter(servers);
-    let mut last = String::new();
-    await_that(&format!("status says: {what}"), || {
-        let report = status(servers.iter().copied());
-        let problems = |text: &str| text.split_once("\nproblems").map(|(_, rest)| rest.to_owned());
-        if problems(&report.out) != problems(&last) {
-            println!("{}", report.out);
-        }
-        last.clone_from(&report.out);
-        fits(&report)
-    });
-    last
+    let report = await_result(&format!("status says: {what}"), || status(servers.iter().copied()), fits);
+    println!("{}", report.out);
+    report.out
 }
 
+/// Returns the first report with this advice, or this part of one.
 #[track_caller]
-fn await_advice<'s>(servers: impl IntoIterator<Item = &'s Server>, advice: &Advice) {
+fn await_advice<'s>(servers: impl IntoIterator<Item = &'s Server>, advice: &(impl ToString + ?Sized)) -> String {
     let text = advice.to_string();
-    await_status(servers, &text, |report| report.out.contains(&text));
+    await_status(servers, &text, |report| report.out.contains(&text))
 }
 
 #[track_caller]

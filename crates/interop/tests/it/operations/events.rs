@@ -2,22 +2,19 @@
 
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::Dashboard;
-use quorate_interop::{Hosts, Process, Talk, await_data, await_that, connect, free_port, localhost, quorate, try_ask};
+use quorate_interop::{Hosts, Server, Talk, await_data, await_that, connect, free_port, localhost, try_ask};
 
 /// Tools find the hosts behind a proxy, and its healthy start has no warning.
 fn visit_through_proxy(local: &Hosts) {
-    let port = free_port();
-    let log = local.place().join("proxy.log");
     // The hosts have other addresses than this seed, so the proxy closes its first link.
-    let mut command = quorate(&format!("proxy localhost:{} --listen 127.0.0.1:{port}", local.first_port()));
-    let _proxy = Process::start(command.stdout(std::fs::File::create(&log).unwrap()));
-    await_data("the proxy has the key", || try_ask(localhost(port), "GET hello") == "world");
+    let proxy = Server::proxy(&format!("localhost:{}", local.first_port()));
+    await_data("the proxy has the key", || proxy.try_ask("GET hello") == "world");
     // The hosts hear of the proxy's new link with its next report.
-    let status = || local.tool(&format!("status 127.0.0.1:{port}"));
+    let status = || local.tool(&format!("status {}", proxy.address()));
     await_that("the store is healthy", || status().is_ok());
     status().require(0, "3 nodes");
-    local.tool(&format!("cluster leave 127.0.0.1:{port} --yes")).require_refusal("is a proxy");
-    let log = std::fs::read_to_string(log).unwrap();
+    local.tool(&format!("cluster leave {} --yes", proxy.address())).require_refusal("is a proxy");
+    let log = proxy.log();
     assert!(log.contains("Requests go to") && !log.contains("no longer needed"), "{log}");
 }
 

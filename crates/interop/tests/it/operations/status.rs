@@ -4,29 +4,33 @@ use std::net::SocketAddr;
 
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
-    Hosts, Make, Ran, Server, await_that, cluster, fake, free_port, localhost, quorate, tests, tool,
+    Hosts, Make, Ran, Server, await_result, cluster, fake, free_port, localhost, quorate, tests, tool,
 };
 use serde_json::Value;
 
-fn status(addresses: &[SocketAddr], options: &[&str]) -> (i32, String) {
+fn status(addresses: &[SocketAddr], options: &[&str]) -> Ran {
     // Nodes on a busy machine may answer late.
     let ran = Ran::of(quorate("status --timeout 8000").args(options).args(addresses.iter().map(SocketAddr::to_string)));
     assert!(ran.errors.is_empty(), "{ran}");
-    (ran.code.unwrap(), ran.out)
+    ran
 }
 
 fn facts(address: SocketAddr) -> (i32, Value) {
-    let (code, text) = status(&[address], &["--json"]);
-    (code, serde_json::from_str(&text).unwrap())
+    let ran = status(&[address], &["--json"]);
+    (ran.code.unwrap(), serde_json::from_str(&ran.out).unwrap())
 }
 
 /// Waits until the exit status and the JSON for this node's deployment fit.
 #[track_caller]
 fn await_facts(node: &Server, what: &str, fits: impl Fn(i32, &Value) -> bool) {
-    await_that(what, || {
-        let (code, seen) = facts(node.address());
-        fits(code, &seen)
-    });
+    await_result(what, || facts(node.address()), |(code, seen)| fits(*code, seen));
+}
+
+/// Waits until the report has this exit status and this text.
+#[track_caller]
+fn await_report(addresses: &[SocketAddr], code: i32, text: &str) {
+    let fits = |ran: &Ran| ran.code == Some(code) && ran.out.contains(text);
+    await_result(&format!("status ends with {code} and {text:?}"), || status(addresses, &[]), fits);
 }
 
 fn count(facts: &Value, state: &str) -> usize {
@@ -63,7 +67,8 @@ fn tell_the_truth_about_sentinels(make: Make) {
     });
     all.servers[0].restart();
     all.servers[2].restart();
-    await_that("all nodes work again", || status(&[all.sentinels[2].address()], &["--quiet"]) == (0, String::new()));
+    let quiet = || status(&[all.sentinels[2].address()], &["--quiet"]);
+    await_result("all nodes work again", quiet, |ran| ran.is_ok() && ran.out.is_empty());
 }
 
 tests! {
@@ -119,19 +124,19 @@ fn what_is_no_server_is_called_so() {
         (fake::saying("$9\r\nrole:king\r\n"), "no Redis there"),
         (fake::saying("\x15\x03\x03\0\x02\x02\n"), "no Redis there: it speaks TLS"),
     ] {
-        let (code, text) = status(&[address], &[]);
-        assert_eq!((code, text.contains(said)), (3, true), "{said}: {text}");
+        status(&[address], &[]).require(3, said);
     }
     let server = Server::start(&[]);
-    await_that("one live node is enough", || {
-        let (code, text) = status(&[nothing, server.address()], &[]);
-        code == 1 && text.contains("1 of 2 nodes answer")
-    });
+    // One live node is enough.
+    await_report(&[nothing, server.address()], 1, "1 of 2 nodes answer");
 }
 
 #[test]
-fn a_password_is_asked_for_and_used() {
+fn the_status_is_unknown_without_the_certificate_or_the_right_password() {
     let server = Server::start(&[]);
+    let blind = server.tool("status --tls --cacert no-such-file.pem @");
+    assert!(blind.code == Some(3) && blind.errors.contains("no-such-file.pem"), "{blind}");
+
     server.order("CONFIG SET requirepass secret");
     for (password, code, said) in [
         (None, 3, "access denied: NOAUTH"),
@@ -148,21 +153,12 @@ fn a_password_is_asked_for_and_used() {
 fn servers_for_majority_locks_are_told_as_what_they_are() {
     let mut servers = [0; 3].map(|_| Server::configured(Make::Ours, ""));
     let addresses = servers.each_ref().map(Server::address);
-    let (code, said) = status(&addresses, &[]);
-    assert_eq!((code, said.contains("3 independent servers; 2 of them grant a lock")), (0, true), "{said}");
+    status(&addresses, &[]).require(0, "3 independent servers; 2 of them grant a lock");
     servers[0].kill();
-    assert_eq!(status(&addresses, &["--quiet"]).0, 1, "the status must report one dead server");
+    assert_eq!(status(&addresses, &["--quiet"]).code, Some(1), "the status must report one dead server");
     // With one server left, `status` can't tell that these servers grant locks, only that two are gone.
     servers[1].kill();
-    let (code, said) = status(&addresses, &[]);
-    assert_eq!((code, said.contains("1 of 3 nodes answer")), (1, true), "{said}");
-}
-
-#[test]
-fn a_status_that_can_t_look_is_unknown_and_not_degraded() {
-    let server = Server::start(&[]);
-    let status = tool(&format!("status --tls --cacert no-such-file.pem {}", server.address()));
-    assert!(status.code == Some(3) && status.errors.contains("no-such-file.pem"), "{status}");
+    status(&addresses, &[]).require(1, "1 of 3 nodes answer");
 }
 
 fn hand_over(address: SocketAddr) -> Ran {
@@ -201,22 +197,19 @@ fn a_server_that_can_t_save_and_refuses_writes_is_down() {
     let directory = server.directory().join("taken.rdb");
     std::fs::create_dir(&directory).unwrap();
     server.ask("BGSAVE");
-    await_that("the status reports that the server takes no writes", || {
-        let (code, text) = status(&[server.address()], &[]);
-        code == 2 && text.contains("takes no writes: its primary can't save them to its disk")
-    });
+    await_report(&[server.address()], 2, "takes no writes: its primary can't save them to its disk");
     std::fs::remove_dir(&directory).unwrap();
     server.ask("BGSAVE");
-    await_that("the server takes writes again", || status(&[server.address()], &[]).0 == 0);
+    await_report(&[server.address()], 0, "");
 }
 
 #[test]
 fn a_hostile_name_can_t_steer_the_terminal() {
     let text = "role:master\r\nredis_mode:standalone\r\nredis_version:\x1b[2J<script>\r\n\
         slave0:ip=\x1b]0;owned\x07,port=1,state=online,offset=1,lag=0\r\n";
-    let (code, text) = status(&[fake::saying(format!("${}\r\n{text}\r\n", text.len()))], &[]);
-    assert_eq!(code, 1, "{text}");
-    assert!(!text.contains(['\x1b', '\x07']), "{text:?}");
+    let ran = status(&[fake::saying(format!("${}\r\n{text}\r\n", text.len()))], &[]);
+    assert_eq!(ran.code, Some(1), "{ran:?}");
+    assert!(!ran.out.contains(['\x1b', '\x07']), "{ran:?}");
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Tests the container image and the compose file without a container engine: a plain shell runs their scripts.
 
-use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -50,13 +49,6 @@ fn the_image_runs_every_command() {
     }
     assert!(seen > 15, "{seen}");
     assert_begins(&Ran::of(&mut docker_run(place.path(), "--version")).must(), "Redis server v=");
-}
-
-#[test]
-fn a_container_with_a_deployment_lasts_until_it_is_stopped() {
-    let local = Hosts::for_trial();
-    let mut run = docker_run(local.place(), &format!("up redlock --nodes 2 --port {}", local.first_port()));
-    crate::local::require_end_by_signal(&local, &mut run, "-TERM");
 }
 
 /// Prepares the health check of a container with this volume.
@@ -161,16 +153,13 @@ fn each_lasting_command_reaps_orphans_as_the_first_process() {
 }
 
 #[test]
-fn a_deployment_in_the_foreground_reaps_a_node_that_was_killed() {
+fn a_container_with_a_deployment_reaps_a_node_that_was_killed_and_lasts_until_it_is_stopped() {
     let local = Hosts::for_trial();
     let mut run = docker_run(local.place(), &format!("up redlock --nodes 2 --port {}", local.first_port()));
-    let mut up = Process::start(run.stdout(Stdio::piped()));
-    let mut lines = BufReader::new(up.stdout.take().unwrap()).lines().map_while(Result::ok);
-    assert!(lines.any(|line| line == "Ctrl+C stops all nodes"), "the command has ended");
-    signal(children(up.id())[0], "-KILL");
-    await_that("the node is reaped", || children(up.id()).len() == 1);
-    up.signal("-TERM");
-    assert_eq!(up.await_end(), Some(0));
+    crate::local::require_end_by_signal(&local, &mut run, "-TERM", |up| {
+        signal(children(up.id())[0], "-KILL");
+        await_that("the node is reaped", || children(up.id()).len() == 1);
+    });
 }
 
 #[test]

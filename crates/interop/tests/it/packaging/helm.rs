@@ -6,7 +6,8 @@ use quorate_interop::certificates::Authority;
 use quorate_interop::chart::{self, render};
 use quorate_interop::s3::S3;
 use quorate_interop::{
-    Process, Ran, Server, Talk as _, alerts, await_data, await_that, binary, free_port, peers, quorate, skip_unless,
+    Process, Ran, Server, Talk as _, alerts, assert_contains, await_data, await_that, binary, free_port, peers,
+    quorate, skip_unless,
 };
 use serde_json::{Value, json};
 
@@ -98,9 +99,7 @@ fn the_command_of_the_manual_starts_a_store_of_one_shard_with_the_profile_behind
     let set = &named("StatefulSet", "quorate")["spec"];
     assert_eq!(set["replicas"], 3);
     let command = set["template"]["spec"]["containers"][0]["command"].to_string();
-    for words in [r#""--mode","cluster""#, r#""--shards","1","--replicas","2""#] {
-        assert!(command.contains(words), "{command}");
-    }
+    assert_contains(&command, &[r#""--mode","cluster""#, r#""--shards","1","--replicas","2""#]);
 }
 
 /// The scheduler ignores all spreading at a machine that lacks one of the keys, and a demand can leave a pod without a place.
@@ -189,8 +188,7 @@ fn values_that_can_not_work_are_refused_with_a_reason() {
         ("link.enabled=true,link.peer=west:7400,link.secret=link", "networkPolicy.links"),
     ] {
         let Some(rendered) = render("quorate", &["--set", options]) else { return };
-        let refusal = rendered.unwrap_err();
-        assert!(refusal.contains(reason), "{options}: {refusal}");
+        assert_contains(&rendered.expect_err(options), &[reason]);
     }
 }
 

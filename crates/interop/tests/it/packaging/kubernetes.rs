@@ -5,9 +5,7 @@
 //! | variable | meaning |
 //! | --- | --- |
 //! | `CHART_RUNS` | `all`, or the names of runs, such as `sentinel-memory-durable,cluster-upgrade`. They use IPv4 |
-//! | `CHART_STEPS` | only these steps after the installation, such as `Evict,LoseVolume` |
 //! | `CHART_DNS_SECONDS` | the time for which DNS caches an answer, instead of 30 |
-//! | `CHART_AT_ONCE` | the number of runs at the same time, instead of 4 |
 //! | `QUORATE_MEASURE` | also checks that no planned step holds writes back for long; for an idle machine |
 //! | `QUORATE_RELEASE` | the binary of commit 582cc95, for the runs that upgrade from its chart |
 
@@ -78,26 +76,20 @@ fn chosen_runs(names: &str) -> Vec<Run> {
         println!("SKIPPED the upgrade of the chart: QUORATE_RELEASE names no binary");
         runs.retain(|run| !run.steps.contains(&Step::Upgrade));
     }
-    if let Some(steps) = variable("CHART_STEPS") {
-        for run in &mut runs {
-            let first = run.steps[0];
-            run.steps.retain(|step| *step == first || steps.split(',').any(|name| name == format!("{step:?}")));
-        }
-    }
     runs
 }
 
 #[test]
 fn the_chart_loses_no_write_on_a_real_control_plane() {
-    let number = |name: &str, default: u64| variable(name).map_or(default, |text| text.parse().unwrap());
+    let dns_seconds = variable("CHART_DNS_SECONDS").map_or(30, |text| text.parse().unwrap());
     let (runs, family, seconds) = match variable("CHART_RUNS") {
         None => (short_runs(), Family::V6, 1),
-        Some(names) => (chosen_runs(&names), Family::V4, number("CHART_DNS_SECONDS", 30)),
+        Some(names) => (chosen_runs(&names), Family::V4, dns_seconds),
     };
     let released = variable("QUORATE_RELEASE").map(|path| (RELEASED_IMAGE.to_owned(), PathBuf::from(path)));
     let images = released.into_iter().chain([(IMAGE.to_owned(), binary().into())]).collect();
     kubernetes::run(Plan { family, dns_cache: Duration::from_secs(seconds), images }, |kubernetes| {
-        let results = in_parallel(number("CHART_AT_ONCE", 4) as usize, runs, |run| {
+        let results = in_parallel(4, runs, |run| {
             catch_unwind(AssertUnwindSafe(|| run.play(kubernetes, seconds)))
                 .inspect_err(|_| println!("{} FAILED", run.name))
         });

@@ -108,9 +108,7 @@ pub(super) fn a_replica_with_more_data_is_promoted() -> Advice {
     nodes[1].order("CONFIG SET cluster-replica-no-failover yes");
     let seed = nodes[1].address();
     restart_with_seed(&mut nodes[0], seed);
-    let advice = Advice::PromoteReplica { replica: nodes[1].address().to_string() };
-    obey(&advice, &mut nodes, 0);
-    await_healthy(&nodes);
+    let advice = cure(Advice::PromoteReplica { replica: nodes[1].address().to_string() }, &mut nodes, 0);
     assert_eq!(nodes[1].ask("GET kept"), "1");
     advice
 }
@@ -201,8 +199,7 @@ pub(super) fn a_node_with_keys_founds_a_cluster_without_them() -> Advice {
     let advice = Advice::DropKeys { node: THIS_SERVER.to_owned() };
     cluster[0].await_log(&advice.to_string());
     follow(&advice, &mut cluster[0]);
-    cluster.start(1);
-    cluster.start(2);
+    cluster.start_all([1, 2]);
     await_healthy(cluster.running());
     advice
 }

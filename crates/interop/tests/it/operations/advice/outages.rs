@@ -8,7 +8,7 @@ use quorate_interop::{Hosts, Make, Server, await_data, await_that, tool, try_ask
 use quorate_topology::Address;
 use quorate_topology::recovery::Trouble;
 
-use super::{await_healthy, await_status, download, follow, send};
+use super::{await_advice, await_healthy, await_status, download, follow, send};
 use crate::durable::{ALWAYS, is_complete, set, shard};
 
 const SAVES: [&str; 2] = ["--save", "3600 1"];
@@ -21,7 +21,7 @@ fn address(server: &Server) -> Address {
 #[track_caller]
 fn follow_plan(servers: &mut [Server], trouble: Trouble) -> Trouble {
     let beginning = format!("{trouble}. ");
-    let report = await_status(&*servers, &beginning, |report| report.out.contains(&beginning));
+    let report = await_advice(&*servers, &beginning);
     let line = report.lines().find(|line| line.contains(&beginning)).unwrap();
     for step in line.split(" (").skip(1) {
         let (_, step) = step.split_once(") ").unwrap();
@@ -89,7 +89,7 @@ pub(super) fn a_primary_without_its_sync_set_is_replaced() -> Trouble {
     await_that("all are members", || nodes.iter().all(is_complete));
     set(&nodes[0], "kept", "1");
     nodes[0].restart_without("sync-set.conf");
-    let report = await_status(&nodes, "the sync set is lost", |report| report.out.contains("has lost the sync set"));
+    let report = await_advice(&nodes, "has lost the sync set");
     let mut troubles = nodes.iter().map(|node| Trouble::LostSyncSet { replica: address(node) });
     let trouble = troubles.find(|trouble| report.contains(&trouble.to_string())).unwrap();
     follow_plan(&mut nodes, trouble)
@@ -129,15 +129,11 @@ pub(super) fn two_foundings_are_reported_and_keep_both_datasets() -> Trouble {
     cluster.await_agreement();
     cluster.write(10..15);
     cluster.start(old);
-    await_that("the new cluster reports it", || {
-        cluster[emptied[0]].tool("status @").said().contains("a second cluster")
-    });
+    let founder = &cluster[emptied[0]];
+    await_status([founder], "there is a second cluster", |report| report.said().contains("a second cluster"));
 
     let node = &cluster[old];
-    let step = format!("at {}: REJOIN NEWCLUSTER", node.address());
-    await_that("status names the step", || {
-        cluster[emptied[0]].tool(&format!("status @ {}", node.address())).out.contains(&step)
-    });
+    await_advice([founder, node], &format!("at {}: REJOIN NEWCLUSTER", node.address()));
     assert!(download(node.address()).contains(" 10 keys"));
     node.order("REJOIN NEWCLUSTER");
     cluster.await_agreement();
@@ -146,6 +142,6 @@ pub(super) fn two_foundings_are_reported_and_keep_both_datasets() -> Trouble {
     let shown = tool(&format!("set-aside show {}", file.display())).must();
     assert!((0..10).all(|number| shown.contains(&format!("key:{number}"))), "{shown}");
     tool(&format!("set-aside remove {}", file.display())).must();
-    await_that("the cluster is healthy", || cluster[old].tool("status @").is_ok());
+    await_healthy([node]);
     Trouble::SecondFounding
 }

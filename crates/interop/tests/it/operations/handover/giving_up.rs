@@ -32,13 +32,18 @@ fn interrupt_tool(primary: &Server, signal: &str, within: u32) {
 }
 
 #[test]
-fn writes_go_on_after_the_tool_has_given_up_or_was_ended() {
-    let [primary, _replica] = stuck_pair("");
+fn writes_go_on_after_the_tool_has_given_up_or_was_ended_and_after_shutdown_abort() {
+    let [primary, _replica] = stuck_pair("shutdown-handover-timeout 600");
     try_hand_over(&primary, 1).require(1, "did not finish within 1 s");
     assert_writes(&primary);
     interrupt_tool(&primary, "-INT", 600);
     assert_writes(&primary);
     interrupt_tool(&primary, "-KILL", 3);
+    assert_writes(&primary);
+
+    let _operator = primary.begin("SHUTDOWN FAILOVER");
+    primary.await_info("master_failover_state", "waiting-for-sync");
+    primary.order("SHUTDOWN ABORT");
     assert_writes(&primary);
 }
 
@@ -91,15 +96,6 @@ fn a_sentinel_replaces_a_primary_that_dies_in_its_handover() {
     // The promotion closes the connections of clients, and may come within milliseconds.
     await_that("the pause ends", || replica.try_ask("CLIENT UNPAUSE") == "OK");
     await_that("the replica is promoted", || sentinel.named_primary() == Some(replica.port()));
-}
-
-#[test]
-fn shutdown_abort_calls_the_handover_off() {
-    let [primary, _replica] = stuck_pair("shutdown-handover-timeout 600");
-    let _operator = primary.begin("SHUTDOWN FAILOVER");
-    primary.await_info("master_failover_state", "waiting-for-sync");
-    primary.order("SHUTDOWN ABORT");
-    assert_writes(&primary);
 }
 
 #[test]

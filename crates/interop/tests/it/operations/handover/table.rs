@@ -202,11 +202,10 @@ fn ask_for_handover(cell: Cell, authority: &Authority, old: &Node) {
             Ran::of(&mut command).must();
         }
     }
+    if cell.way != Way::Tool {
+        await_that("the old primary is done", || std::net::TcpStream::connect(old.process.address()).is_err());
+    }
     // A server that can't hand over also ends, so its log must show the handover.
-    await_that("the old primary is done", || match cell.way {
-        Way::Tool => true,
-        _ => std::net::TcpStream::connect(old.process.address()).is_err(),
-    });
     assert!(!old.process.log().contains("No replica has taken over"), "{cell}");
 }
 
@@ -252,6 +251,7 @@ fn play(cell: Cell) {
 }
 
 fn play_all(coordinator: Coordinator) {
+    skip_unless!(coordinator != Coordinator::Redis || is_redis_installed());
     let wanted = std::env::var("HANDOVER_CELLS").ok();
     let ways = [Way::Sigterm, Way::Tool, Way::ShutdownFailover];
     let all = (0..16).flat_map(|settings| ways.map(|way| Cell { way, coordinator, settings }));
@@ -267,15 +267,6 @@ fn play_all(coordinator: Coordinator) {
 tests! {
     no_way_to_ask_loses_a_write_without_sentinels => play_all(Coordinator::Nobody);
     no_way_to_ask_loses_a_write_under_our_sentinels => play_all(Coordinator::Quorate);
-}
-
-#[test]
-fn no_way_to_ask_loses_a_write_under_sentinels_of_redis() {
-    skip_unless!(is_redis_installed());
-    play_all(Coordinator::Redis);
-}
-
-#[test]
-fn no_way_to_ask_loses_a_write_in_a_cluster() {
-    play_all(Coordinator::Cluster);
+    no_way_to_ask_loses_a_write_under_sentinels_of_redis => play_all(Coordinator::Redis);
+    no_way_to_ask_loses_a_write_in_a_cluster => play_all(Coordinator::Cluster);
 }
