@@ -17,10 +17,10 @@ pub fn binary() -> OsString {
 }
 
 fn last_build() -> PathBuf {
-    // A tool is beside the server's binary, and a test is in `deps/` below it.
+    // A tool is beside the server's binary, and a test is somewhere below it. Cargo keeps its lock in that directory.
     let program = std::env::current_exe().expect("a program has a path");
-    let directory = program.ancestors().skip(1).find(|directory| !directory.ends_with("deps"));
-    let directory = directory.expect("a program is in a directory");
+    let directory = program.ancestors().skip(1).find(|directory| directory.join(".cargo-lock").exists());
+    let directory = directory.or(program.parent()).expect("a program is in a directory");
     let optimized = directory.with_file_name("release").join("quorate");
     if optimized.is_file() && newer_source(&optimized).is_none() {
         return optimized;

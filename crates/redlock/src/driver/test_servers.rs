@@ -87,11 +87,10 @@ impl Servers {
 }
 
 /// The program `quorate` in the build of the running test. An example runs in a temporary directory, so its own path says nothing.
-/// But cargo puts the build's directory `deps` on the search path for libraries.
+/// But cargo puts the build's directory on the search path for libraries.
 fn built_server() -> Option<PathBuf> {
     let search_path = std::env::var_os("LD_LIBRARY_PATH")?;
-    let directories = std::env::split_paths(&search_path).filter(|directory| directory.ends_with("deps"));
-    directories.map(|directory| directory.with_file_name("quorate")).find(|program| program.is_file())
+    std::env::split_paths(&search_path).map(|directory| directory.join("quorate")).find(|program| program.is_file())
 }
 
 fn launch(port: u16, options: &[&str]) -> Option<Child> {
