@@ -94,7 +94,7 @@ pub(crate) struct Link {
     pub(crate) events: Conn,
     /// This Sentinel's own address, as the peer sees it.
     local: Option<IpAddr>,
-    /// Whether the connection for commands was open, and no attempt to reopen it has failed since.
+    /// Whether the connection for commands was open, and no attempt to reopen it has failed since, except by a reset.
     was_up: bool,
     /// When the server began to refuse connections.
     pub(crate) refused: Option<Mono>,
@@ -448,9 +448,13 @@ impl Node {
         if is_evidence {
             self.link.refused = Some(now);
         }
-        self.link.was_up = false;
+        // An ending process may close its listener after its connections. Its kernel then resets the attempt, and refuses the next one.
+        if why != LostReason::Closed {
+            self.link.was_up = false;
+        }
         core.names.doubt(&self.addr.host, now);
-        let is_eager = self.link.refused.is_some_and(|since| now.since(since) < EAGER_CONNECT_TIME);
+        let ended_at = if self.link.was_up { Some(self.link.last_reply) } else { self.link.refused };
+        let is_eager = ended_at.is_some_and(|since| now.since(since) < EAGER_CONNECT_TIME);
         self.link.commands = Conn::Idle { at: now + if is_eager { EAGER_CONNECT_PERIOD } else { period } };
         Lost::Attempt { is_evidence }
     }
@@ -464,4 +468,40 @@ fn renamed(words: &[impl AsRef<[u8]>], watch: &Watch) -> Vec<Vec<u8>> {
         words[0] = name.clone().into_bytes();
     }
     words
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::{Now, ReplId, UnixMs};
+
+    use super::*;
+    use crate::machine::LostReason::{Closed, Failed, Refused};
+
+    /// Loses an open connection. Then each attempt fails for the next reason. Returns the time until a crash is proven.
+    fn time_until_evidence(reasons: &[LostReason]) -> Option<Duration> {
+        let start = Now { mono: Mono(0), unix: UnixMs(0) };
+        let mut core = Core::new(ReplId::parse(&[b'a'; 40]).unwrap(), 26379, 0, start);
+        let watch = Watch::new(2, &core.periods);
+        let mut node = Node::new(&mut core, Addr { host: "10.0.0.1".to_owned(), port: 6379 });
+        let id = core.new_conn("mymaster", node.id);
+        node.link.commands = Conn::Up { id, since: start.mono };
+        node.link.was_up = true;
+        node.on_lost(&mut core, id, Closed, &watch);
+        for why in reasons {
+            let Conn::Idle { at } = node.link.commands else { panic!("no attempt is planned") };
+            core.now.mono = at;
+            node.link.commands = Conn::Opening { id, since: at };
+            node.on_lost(&mut core, id, *why, &watch);
+        }
+        node.link.refused.map(|at| at.since(start.mono))
+    }
+
+    #[test]
+    fn a_refusal_proves_a_crash_also_after_the_ending_process_has_reset_an_attempt() {
+        assert_eq!(time_until_evidence(&[Refused]), Some(Duration::ZERO));
+        assert_eq!(time_until_evidence(&[Closed, Refused]), Some(EAGER_CONNECT_PERIOD));
+        assert_eq!(time_until_evidence(&[Closed, Closed]), None);
+        assert_eq!(time_until_evidence(&[Failed, Refused]), None);
+        assert_eq!(time_until_evidence(&[Failed, Closed, Refused]), None);
+    }
 }

@@ -9,7 +9,7 @@ use crate::settings::Watch;
 
 /// Maximum time to open a connection.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time after a refused connection during which attempts are frequent, because the server may restart quickly.
+/// Time after the end of a server during which attempts are frequent, because the server may restart quickly.
 pub(crate) const EAGER_CONNECT_TIME: Duration = Duration::from_secs(2);
 /// Time between these attempts.
 pub(crate) const EAGER_CONNECT_PERIOD: Duration = Duration::from_millis(100);
