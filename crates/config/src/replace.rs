@@ -34,7 +34,7 @@ const LONGEST_FILE: u64 = 4 * LONGEST_TEXT as u64;
 /// Permissions of a new file.
 const MODE: u32 = 0o644;
 
-/// Reads a file that [`write`] replaces, in any form in which an editor may have saved it. If a crash has interrupted a
+/// Reads a file that [`write()`] replaces, in any form in which an editor may have saved it. If a crash has interrupted a
 /// write in place, this call completes or undoes the write.
 ///
 /// # Errors
@@ -77,7 +77,7 @@ pub fn write(path: &Path, text: &[u8]) -> io::Result<()> {
     replace(path, text, None).map(drop)
 }
 
-/// Like [`write`], for a caller that has locked the file. The new file is locked before it replaces the old one.
+/// Like [`write()`], for a caller that has locked the file. The new file is locked before it replaces the old one.
 ///
 /// # Errors
 /// The file can neither be replaced nor written. The old text is still there.

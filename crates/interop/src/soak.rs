@@ -3,7 +3,7 @@
 //! nodes must hold the same data.
 //!
 //! Each stretch of the run gives one sample: the memory at its end, and the latency of a separate connection during it.
-//! The first quarter of the run is the warm-up. [`FlatnessReport`] defines *flat*.
+//! The first quarter of the run is the warm-up. `FlatnessReport` defines *flat*.
 
 mod flatness;
 mod load;

@@ -485,7 +485,7 @@ impl DerefMut for Member {
 }
 
 impl Member {
-    /// Becomes active: see [`crate::exclusive`].
+    /// Becomes active: see `crate::exclusive`.
     #[inline]
     pub fn enter(&mut self) {
         self.locker.participant.enter();

@@ -8,8 +8,8 @@
 //! state: the globals, and all tables that can be reached from them, are readonly. Only `KEYS` and `ARGV` change with
 //! each call.
 //!
-//! Read in this order: [`host`] and [`engine`] (the interface), [`sandbox`] (the globals of scripts), [`api`],
-//! [`reply`] and [`answer`] (the way to the server and back), [`lua`] (the only module that calls Luau).
+//! Read in this order: `host` and `engine` (the interface), `sandbox` (the globals of scripts), `api`,
+//! `reply` and `answer` (the way to the server and back), `lua` (the only module that calls Luau).
 
 mod answer;
 mod api;

@@ -1,10 +1,10 @@
 //! Saves the dataset to disk while clients write, and loads it at the start.
 //!
 //! - [`save`]: a snapshot as a stream of bytes, for a file or a replica, without a fork.
-//! - [`file`]: a file that gets its name only when it is complete and on disk.
+//! - [`mod@file`]: a file that gets its name only when it is complete and on disk.
 //! - [`leftovers`]: temporary files of processes that were killed.
 //! - [`saver`]: the thread for background saves.
-//! - [`load`]: reads a snapshot into the keyspace.
+//! - [`mod@load`]: reads a snapshot into the keyspace.
 //! - [`boot`]: loads the dataset at the start.
 //! - [`check`]: `quorate check-rdb`.
 //! - [`set_aside`]: saves the writes that a primary lacks.

@@ -20,7 +20,7 @@ pub fn line(text: &str) -> Cow<'_, str> {
     if is_plain(text) { Cow::Borrowed(text) } else { escaped(text, |rest| rest.starts_with('\t')) }
 }
 
-/// Like [`line`], but LF and CRLF stay.
+/// Like [`line()`], but LF and CRLF stay.
 pub fn lines(text: &str) -> Cow<'_, str> {
     escaped(text, |rest| rest.starts_with(['\t', '\n']) || rest.starts_with("\r\n"))
 }

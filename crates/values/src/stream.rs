@@ -1,8 +1,8 @@
 //! Streams: entries in the order in which they were added, and the consumer groups that read them.
 //!
 //! A node holds up to 100 entries or 4 KiB (`stream-node-max-entries`, `-bytes`). It is a listpack as in RDB files
-//! ([`node`]), so a stream is saved and loaded by copying its nodes. Nodes are found by the id of their first entry
-//! ([`nodes`]). So an entry takes one search and a walk over one node, and whole nodes are trimmed without reading
+//! (`node`), so a stream is saved and loaded by copying its nodes. Nodes are found by the id of their first entry
+//! (`nodes`). So an entry takes one search and a walk over one node, and whole nodes are trimmed without reading
 //! them.
 //!
 //! An entry that is deleted inside a node is only marked. Its memory is freed with the node. So [`Stream::trim`] to an

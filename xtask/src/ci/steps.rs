@@ -43,6 +43,7 @@ pub(crate) const STEPS: &[Step] = &[
     step("models", Lane::Idle, &[], check_models),
     step("clippy", Lane::Idle, &["list"], build::lint),
     step("simulations", Lane::Idle, &["build"], simulations::play_for_commit),
+    step("doc", Lane::Idle, &["list"], check_documentation),
     step("outside", Lane::Main, &["list"], run_outside_tests),
     step("compat", Lane::Main, &["peers", "build"], || compat::run_quick(build::server()?)),
     step("instructions", Lane::Main, &["peers", "build"], compare_instructions),
@@ -115,6 +116,10 @@ fn lint_java() -> Result<Tally> {
         javac.arg(source?.path());
     }
     checked("javac", &mut javac)
+}
+
+fn check_documentation() -> Result<Tally> {
+    checked("doc", cargo().env("RUSTDOCFLAGS", "--deny warnings").args(["doc", "--quiet", "--workspace", "--no-deps"]))
 }
 
 fn check_licences() -> Result<Tally> {

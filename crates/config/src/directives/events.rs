@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::spec::{How, Lines, Refusal, Spec, special};
 
-/// A set of event classes: one bit for each letter of [`LETTERS`], in its order.
+/// A set of event classes: one bit for each letter of `LETTERS`, in its order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct EventClasses(u32);
 

@@ -11,7 +11,7 @@ use crate::wire::message::Address;
 /// The entry of a slot without an owner.
 const NOBODY: u16 = u16::MAX;
 
-/// The facts from which a [`Topology`] is made.
+/// The facts from which a `Topology` is made.
 #[derive(Clone, Copy)]
 pub struct Basis<'a> {
     /// `None` outside of a cluster.

@@ -415,7 +415,7 @@ impl Inbox {
         self.begun.range(..FEED_STREAM).map(|(_, begun)| begun.capacity()).sum()
     }
 
-    /// The offers that wait for [`Inbox::take`], the oldest first.
+    /// The offers that wait for `Inbox::take`, the oldest first.
     pub fn offers(&self) -> impl ExactSizeIterator<Item = Offer> {
         self.offers.iter().copied()
     }

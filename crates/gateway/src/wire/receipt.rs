@@ -38,7 +38,7 @@ const LACKS_REPLY: u8 = 2;
 /// Names a batch that may write, or the decision of a transaction over shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Tag {
-    /// The id of an [`Incarnation`](crate::Incarnation), or of a coordinator's process.
+    /// The id of an `Incarnation`, or of a coordinator's process.
     pub incarnation: u64,
     pub number: u64,
 }

@@ -235,7 +235,7 @@ pub(super) enum Target {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
     pub action: Action,
-    /// Below [`Step::PICKS`]. It chooses the process and the manner. Roles change during a day, so a step names no host.
+    /// Below `Step::PICKS`. It chooses the process and the manner. Roles change during a day, so a step names no host.
     pub pick: u8,
     /// An accident in the middle of the action.
     pub accident: Option<Action>,

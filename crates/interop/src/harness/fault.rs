@@ -1,6 +1,6 @@
 //! Lists all faults that can hit a deployment, and causes and undoes each.
 //!
-//! The faults of processes and cables can hit [`Hosts`]. Those of disks and clocks need a [`Deployment`].
+//! The faults of processes and cables can hit [`Hosts`]. Those of disks and clocks need a `Deployment`.
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 

@@ -1,6 +1,6 @@
 //! Shares the limit on open files between clients and everything else.
 //!
-//! `maxclients` is at most the limit minus a reserve, which [`reserve`] computes from the configuration. Links to other nodes may
+//! `maxclients` is at most the limit minus a reserve, which `reserve` computes from the configuration. Links to other nodes may
 //! exceed their part of it. So [`is_for_clients`] also keeps clients from the last descriptors, whatever holds the others.
 
 use std::os::fd::AsRawFd;

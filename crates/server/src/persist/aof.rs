@@ -10,16 +10,16 @@
 //! It is written from the log, as a replica's stream is: the same requests in the same order and form, without those
 //! that change no data. So the file also tells its position in the replication history (`quorate_formats::aof`).
 //!
-//! - [`writer`]: writes the log to the last increment.
-//! - [`zeros`]: prepares that file, so that a durable write costs less.
+//! - `writer`: writes the log to the last increment.
+//! - `zeros`: prepares that file, so that a durable write costs less.
 //! - [`syncer`]: the thread that syncs the file to disk.
 //! - [`rewriter`]: the thread that rewrites the file when it has grown too long.
 //! - [`space`]: stops writes before the disk is full.
-//! - [`damage`]: notices files that no longer hold the dataset.
+//! - `damage`: notices files that no longer hold the dataset.
 //! - [`directory`]: the names of the files, and the replacement of the manifest.
-//! - [`as_commands`]: a base made of requests, for `aof-use-rdb-preamble no`.
+//! - `as_commands`: a base made of requests, for `aof-use-rdb-preamble no`.
 //! - [`start`]: loads the files, and opens the one for the first write.
-//! - [`flaw`]: cuts off the writes that checksums don't confirm.
+//! - `flaw`: cuts off the writes that checksums don't confirm.
 //! - [`replay`]: runs the requests of a file.
 //! - [`rewind`]: cuts the files back to an earlier offset.
 //! - [`check`]: `quorate check-aof`.

@@ -52,7 +52,7 @@ pub fn of_proxy(server: Arc<Server>) -> anyhow::Result<()> {
 }
 
 /// Starts the endpoint of a Sentinel if it is configured. `tls` contains the settings of its own TLS port, and
-/// `password` is that of [`OWN_USER`].
+/// `password` is that of `OWN_USER`.
 pub fn of_sentinel(config: &Config, tls: Option<&Contexts>, password: [u8; 32]) -> anyhow::Result<()> {
     let address = own_address(config);
     let context = tls.filter(|_| config.network.port == 0).map(|tls| tls.outgoing().clone());

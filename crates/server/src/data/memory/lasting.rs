@@ -1,7 +1,7 @@
 //! Tells lasting memory from replies that are being built.
 //!
 //! A network thread reports its memory between two commands. So a sample finds a huge reply before any thread knows that it belongs to
-//! a client, and keys would be evicted for it. Therefore unreported memory counts only when the last [`SAMPLES`] have all found it.
+//! a client, and keys would be evicted for it. Therefore unreported memory counts only when the last `SAMPLES` have all found it.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;

@@ -1,6 +1,6 @@
 //! One session of HOTKEYS: finds the keys whose commands take the most CPU time and traffic.
 //!
-//! The memory is bounded. When a ranking holds twice [`KEPT`] keys, the lighter half is dropped. A key that stays has
+//! The memory is bounded. When a ranking holds twice `KEPT` keys, the lighter half is dropped. A key that stays has
 //! its exact sum since it last came in, so a hot key is at most slightly underestimated.
 
 use std::collections::HashMap;

@@ -1,7 +1,7 @@
 //! Runs the requests of an append-only file, as those of our primary's stream are run: no request is refused, no key
 //! expires by itself, and no client gets a reply.
 //!
-//! A transaction counts only if it is complete. One without an end is ignored. A [second thread](second) shares the work.
+//! A transaction counts only if it is complete. One without an end is ignored. A second thread shares the work.
 
 mod runner;
 mod second;
