@@ -96,8 +96,11 @@ fn long_values_waste_less_than_a_page_and_leave_no_gaps() {
         let server = start();
         let before = server.figure(figure);
         server.connect().fill(1, (0..count).map(|number| format!("SET key:{number:012} {}", "v".repeat(len))));
-        let per_key = (server.figure(figure) - before) / count;
-        assert!((kib << 10..(kib + 2) << 10).contains(&per_key), "{per_key} bytes for {len}");
+        // The growth may be less than the values, because pages from the start are returned or reused meanwhile.
+        let after = server.figure(figure);
+        assert!(after / count >= kib << 10, "{after} bytes can't hold the values of {len}");
+        let per_key = (after - before) / count;
+        assert!(per_key < (kib + 2) << 10, "{per_key} bytes for {len}");
     }
 }
 
