@@ -43,14 +43,10 @@ pub fn check_log(name: &str, log: &str) {
 
 /// Prints the end of a log.
 pub fn show_log(name: &str, log: &str) {
-    print!("{}", end_of_log(name, log, SHOWN));
-}
-
-/// The last `count` lines below a heading; empty for an empty log.
-pub(crate) fn end_of_log(name: &str, log: &str, count: usize) -> String {
     let lines: Vec<&str> = log.lines().collect();
-    let end = lines[lines.len().saturating_sub(count)..].join("\n");
-    if lines.is_empty() { end } else { format!("---- the end of the log of {name}\n{end}\n") }
+    if !lines.is_empty() {
+        println!("---- the end of the log of {name}\n{}", lines[lines.len().saturating_sub(SHOWN)..].join("\n"));
+    }
 }
 
 fn report(crash: &str) {

@@ -1,11 +1,10 @@
-//! Runs deployments on separate hosts, and lets faults hit them. Each host is a network namespace. No process is notified of a
-//! fault.
+//! Puts [`crate::Hosts`] into network namespaces, and lets faults hit them. No process is notified of a fault.
 //!
 //! | file | job |
 //! | --- | --- |
 //! | `lan.rs`, `latency.rs` | connect the hosts, and cut, spoil or delay their cables |
-//! | `processes.rs`, `hardware.rs`, `disk.rs` | give each host a process, a clock that can jump, and a disk that can hang or lose power |
-//! | `deployment.rs`, `health.rs` | start the servers and Sentinels of a topology, and tell whether they work together |
+//! | `machines.rs`, `hardware.rs`, `disk.rs` | give each host a clock that can jump, and a disk that can hang or lose power |
+//! | `deployment.rs`, `health.rs` | configure the servers and Sentinels of a topology, and tell whether they work together |
 //! | `fault.rs` | causes and undoes all that can happen to them |
 //! | `journal.rs` | records all that as shell commands |
 //! | `runs.rs` | plays many runs, and reports on them |
@@ -21,10 +20,11 @@ pub(crate) mod health;
 pub(crate) mod journal;
 mod lan;
 mod latency;
-mod processes;
+mod machines;
 pub mod runs;
 
 pub use deployment::Topology;
 pub use disk::Disk;
 pub use hardware::Hardware as SlowDisk;
 pub use lan::{Lan, are_possible};
+pub(crate) use machines::Machines;

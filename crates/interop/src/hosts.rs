@@ -10,6 +10,7 @@
 //! | a cluster that forms by itself | [`Hosts::joined`] | `hosts/joining.rs` |
 //! | a store of `quorate init` | [`Hosts::store`], or [`Hosts::init`] | `hosts/store.rs` |
 //! | a trial of `quorate up` | [`Hosts::up`] | `hosts/trial.rs` |
+//! | any of these, with a namespace, a disk and a clock for each host | `Deployment::start` | `harness/deployment.rs` |
 
 mod agreement;
 pub mod cluster;
@@ -24,18 +25,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_client::Client;
-use rustix::process::{Pid, Signal, kill_process};
 
 use self::cluster::Router;
 pub use self::store::is_healthy;
-use crate::harness::Lan;
-use crate::{Server, TIMEOUT, await_that, binary, free_port};
+use crate::harness::fault::Fault;
+use crate::harness::{Lan, Machines};
+use crate::signal::signal_all;
+use crate::{Crew, Server, TIMEOUT, await_that, binary, free_port};
 
 /// It derefs to its servers.
 ///
 /// # Panics
 /// The functions that found a deployment panic if it does not form. The others panic for a host that they need and that does not run.
 pub struct Hosts {
+    /// The faults that [`Hosts::mend`] has to undo.
+    pub(crate) damage: Vec<Fault>,
+    /// The thread of a CPU limit.
+    pub(crate) throttle: Crew,
     /// By the number of their host. A killed one keeps its place, its address and its directory.
     pub servers: Vec<Server>,
     pub sentinels: Vec<Server>,
@@ -44,25 +50,27 @@ pub struct Hosts {
     /// The first three numbers of the addresses in a store.
     pub network: String,
     /// It comes before `place`, because a trial needs its directory until it has ended.
-    origin: Origin,
+    pub(crate) origin: Origin,
     /// The operator's working directory.
-    place: tempfile::TempDir,
+    pub(crate) place: tempfile::TempDir,
     /// `network-threads` of a store.
     pub network_threads: &'static str,
     /// `None` if all hosts are on the loopback interface.
-    lan: Option<Arc<Lan>>,
+    pub(crate) lan: Option<Arc<Lan>>,
     /// Keeps other tests out of the network.
     _reservation: UdpSocket,
 }
 
 /// How a host gets its process.
-enum Origin {
+pub(crate) enum Origin {
     /// The founder has started each one, and a host starts again with the same words.
     Given,
     Joining(joining::Seeds),
     /// `quorate init` has written the directories.
     Store,
     Trial(trial::Trial),
+    /// Like `Given`, on machines whose disks and clocks can fail.
+    Machines(Machines),
 }
 
 /// A loopback network that no other test has. Only one process can bind its last address.
@@ -89,6 +97,8 @@ impl Hosts {
     pub fn of(servers: Vec<Server>) -> Hosts {
         let (network, _reservation) = reserve_network();
         Hosts {
+            damage: Vec::new(),
+            throttle: Crew::default(),
             servers,
             sentinels: Vec::new(),
             plain_ports: Vec::new(),
@@ -143,6 +153,7 @@ impl Hosts {
             Origin::Given => self.servers[host].restart(),
             Origin::Joining(_) => self.start_with(host, ""),
             Origin::Store => self.start_build(host, &binary()),
+            Origin::Machines(_) => self.launch(host),
             Origin::Trial(_) => panic!("only quorate chaos starts the hosts of a trial"),
         }
     }
@@ -154,15 +165,15 @@ impl Hosts {
     }
 
     pub fn kill(&mut self, host: usize) {
+        if self.servers[host].is_started() {
+            self.note(format!("signal KILL {host}; ended {host}"));
+        }
         self.servers[host].kill();
     }
 
     /// Kills the processes of these hosts, as a power failure does. None of them notices the end of another one.
     pub fn kill_together(&mut self, hosts: &[usize]) {
-        for host in hosts {
-            let pid = Pid::from_raw(self.node(*host).pid().cast_signed()).expect("a child has an ID");
-            kill_process(pid, Signal::STOP).expect("it is our child");
-        }
+        self.signal_all(hosts, "STOP");
         for host in hosts {
             self.kill(*host);
         }
@@ -175,7 +186,22 @@ impl Hosts {
 
     /// Sends a signal such as `STOP` to a server.
     pub fn signal(&self, host: usize, signal: &str) {
-        self.node(host).signal(&format!("-{signal}"));
+        self.signal_all(&[host], signal);
+    }
+
+    /// The same for several at once.
+    pub(crate) fn signal_all(&self, hosts: &[usize], signal: &str) {
+        for host in hosts {
+            self.note(format!("signal {signal} {host}"));
+        }
+        signal_all(&Vec::from_iter(hosts.iter().map(|host| self.node(*host).pid())), &format!("-{signal}"));
+    }
+
+    /// Adds a line to the shell script that repeats the run. Only hosts in namespaces have one.
+    pub(crate) fn note(&self, line: impl AsRef<str>) {
+        if let Some(lan) = &self.lan {
+            lan.journal.note(line);
+        }
     }
 
     /// Like [`Hosts::kill_all`], and starts them again with their files.

@@ -180,9 +180,9 @@ impl Options {
         }
         let mut deployment = Deployment::start(self.layout(seed))?;
         let needs_operator = self.topology.discovery() == Discovery::Configured;
-        let operator = needs_operator.then(|| Operator::start(&deployment, rng.next_u64())).transpose()?;
+        let operator = needs_operator.then(|| Operator::start(&deployment, rng.next_u64()));
         nemesis::await_whole(&deployment)?;
-        let clients = Clients::start(&deployment, self, rng.next_u64())?;
+        let clients = Clients::start(&deployment, self, rng.next_u64());
         let mut faults = Vec::new();
         let mut nemesis = Nemesis { deployment: &mut deployment, operator: operator.as_ref(), rng };
         let played = nemesis.play(&kinds, self.length, &mut faults);
@@ -195,7 +195,8 @@ impl Options {
         // A run without data would prove nothing.
         let has_data = history.iter().any(|one| one.outcome == Outcome::Ok && one.steps.iter().any(is_append));
         let written = if has_data { Ok(()) } else { Err("no client could append to a list".to_owned()) };
-        let directory = self.keeps_directory.then(|| deployment.keep_directory());
+        deployment.place.disable_cleanup(self.keeps_directory);
+        let directory = self.keeps_directory.then(|| deployment.place().to_owned());
         drop((operator, deployment));
         Ok(Run {
             counts: [Outcome::Ok, Outcome::Fail, Outcome::Info].map(count),

@@ -58,10 +58,11 @@ impl Make {
 pub struct Server {
     /// `None` while a test has killed it.
     pub(crate) process: Option<Process>,
-    argv: Vec<OsString>,
+    pub(crate) argv: Vec<OsString>,
     pub(crate) address: SocketAddr,
-    directory: PathBuf,
-    /// `None` if the directory belongs to a store.
+    pub(crate) directory: PathBuf,
+    pub(crate) log: PathBuf,
+    /// `None` if the directory belongs to its [`crate::Hosts`].
     temporary: Option<tempfile::TempDir>,
 }
 
@@ -201,7 +202,7 @@ impl Server {
     }
 
     pub(crate) fn in_directory(address: SocketAddr, directory: PathBuf) -> Server {
-        Server { process: None, argv: Vec::new(), address, directory, temporary: None }
+        Server { process: None, argv: Vec::new(), address, log: directory.join("log"), directory, temporary: None }
     }
 
     fn with_options(mut self, make: Make, options: &[&str]) -> Server {
@@ -280,7 +281,7 @@ impl Server {
     }
 
     pub(crate) fn launch_logged(&self, command: &mut Command) -> Process {
-        Process::logged(command, self.directory.join("log"))
+        Process::logged(command, self.log.clone())
     }
 }
 
@@ -369,7 +370,7 @@ impl Server {
 
     /// Everything that the process has printed since its first start.
     pub fn log(&self) -> String {
-        self.read("log")
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
     #[track_caller]

@@ -2,7 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 
 use serde_json::Value;
 
@@ -117,26 +117,32 @@ pub struct Process {
     child: Child,
     /// The file whose end a failed test shows.
     log: Option<PathBuf>,
+    /// The caller of [`Process::take_exit`] judges its end.
+    is_judged: bool,
 }
 
 impl Process {
     /// # Panics
     /// If the program can't be started.
     pub fn start(command: &mut Command) -> Process {
-        Process { child: command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")), log: None }
+        let child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        Process { child, log: None, is_judged: false }
     }
 
     /// Like [`Process::start`], and appends all output to a file. A failed test shows its end.
     pub fn logged(command: &mut Command, path: PathBuf) -> Process {
         let log = std::fs::File::options().create(true).append(true).open(&path).expect("the log can be opened");
         let errors = log.try_clone().expect("a descriptor can be duplicated");
-        let child = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
-        Process::with_log(child.unwrap_or_else(|error| panic!("{command:?}: {error}")), path)
+        let mut process = Process::start(command.stdin(Stdio::null()).stdout(log).stderr(errors));
+        process.log = Some(path);
+        process
     }
 
-    /// Takes over a program that writes its output to this file.
-    pub(crate) fn with_log(child: Child, log: PathBuf) -> Process {
-        Process { child, log: Some(log) }
+    /// How it has ended; `None` if it runs. A crash then no longer fails the test by itself.
+    pub(crate) fn take_exit(&mut self) -> Option<ExitStatus> {
+        let status = self.try_wait().ok()??;
+        self.is_judged = true;
+        Some(status)
     }
 
     /// Sends a signal, such as `-TERM`.
@@ -174,6 +180,22 @@ impl Drop for Process {
     fn drop(&mut self) {
         let name = self.log.as_ref().map_or("a program in the background".to_owned(), |log| log.display().to_string());
         let read = || self.log.as_ref().and_then(|log| std::fs::read_to_string(log).ok()).unwrap_or_default();
-        crash::stop(&mut self.child, &name, read);
+        if !self.is_judged {
+            crash::stop(&mut self.child, &name, read);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crash_fails_the_test_unless_its_caller_has_taken_it() {
+        for is_taken in [false, true] {
+            let mut process = Process::start(Command::new("sh").args(["-c", "exit 101"]));
+            await_that("it ends", || if is_taken { process.take_exit().is_some() } else { process.has_ended() });
+            assert_eq!(std::panic::catch_unwind(|| drop(process)).is_ok(), is_taken);
+        }
     }
 }

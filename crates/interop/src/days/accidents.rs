@@ -51,9 +51,9 @@ impl Site {
                 fault
             }
         };
-        self.deployment.cause(&fault)?;
+        self.deployment.cause(&fault);
         self.wait_out(if step.is_quick() { 2 * MOMENT } else { 2 * NODE_TIMEOUT })?;
-        self.deployment.mend()?;
+        self.deployment.mend();
         // persistence.md: after repeated failures, the next automatic rewrite comes only after a minute or more.
         let has_failed = self.deployment.info(host, "INFO persistence").get("aof_last_bgrewrite_status") == Some("err");
         // A store needs nothing but room.
@@ -68,14 +68,15 @@ impl Site {
     pub(super) fn slow_disk(&mut self, step: Step) -> Done {
         let server = self.target(step, true)?;
         let hosts = if step.is_quick() { vec![server] } else { self.deployment.all() };
-        self.deployment.cause_all(hosts.into_iter().map(|host| Fault::SlowDisk(host, SLOW_SYNC)))?;
+        self.deployment.cause_all(hosts.into_iter().map(|host| Fault::SlowDisk(host, SLOW_SYNC)));
         self.wait("a server begins a snapshot", |site| site.deployment.order(server, "BGSAVE"))?;
         self.wait_out(NODE_TIMEOUT)?;
         // On a slow disk, automatic rewrites may follow each other without a pause.
         self.await_none_of(server, &["rdb_bgsave_in_progress"])?;
-        self.deployment.mend()?;
+        self.deployment.mend();
         self.await_persistence(server)?;
-        Ok(self.deployment.remove_files(server, |name| name == "dump.rdb" && !self.model.has(Setting::Rdb))?)
+        self.deployment.remove_files(server, |name| name == "dump.rdb" && !self.model.has(Setting::Rdb));
+        Ok(())
     }
 
     pub(super) fn hang_disk(&mut self, step: Step) -> Done {
@@ -84,7 +85,7 @@ impl Site {
         }
         let host = self.target(step, false)?;
         let replicas = self.heal()?.remove(&host);
-        self.deployment.cause(&Fault::HungDisk(host))?;
+        self.deployment.cause(&Fault::HungDisk(host));
         self.wait_out(NODE_TIMEOUT)?;
         // Such a primary can't answer writes.
         if let Some(replicas) = replicas.filter(|_| self.model.has(Setting::Always)) {
@@ -95,13 +96,15 @@ impl Site {
                 self.await_successor(&replicas)?;
             }
         }
-        Ok(self.deployment.mend()?)
+        self.deployment.mend();
+        Ok(())
     }
 
     /// The Sentinels try to save their state for longer than a client waits. Their primary is healthy, and must go on.
     fn hang_disks_of_sentinels(&mut self) -> Done {
-        self.deployment.cause_all(self.deployment.sentinels().into_iter().map(Fault::HungDisk))?;
-        for host in self.deployment.sentinels() {
+        let sentinels = self.deployment.sentinels();
+        self.deployment.cause_all(sentinels.iter().copied().map(Fault::HungDisk));
+        for host in sentinels {
             // The reply may wait for the disk.
             self.deployment.with_client(host, |client| {
                 client.push(&["SENTINEL", "FLUSHCONFIG"]);
@@ -109,12 +112,8 @@ impl Site {
             });
         }
         self.wait_out(LIMITS.reply + NODE_TIMEOUT / 2)?;
-        Ok(self.deployment.mend()?)
-    }
-
-    fn set_clock(&self, host: usize, seconds: i64) {
-        self.note(format!("# Left out: the clock of host {host} is {seconds} s ahead."));
-        self.deployment.hardware[host].set_clock(seconds);
+        self.deployment.mend();
+        Ok(())
     }
 
     /// The clock of a host jumps, or the host boots with a wrong one. Some seconds later it is corrected.
@@ -122,10 +121,9 @@ impl Site {
         let host = self.target(step, false)?;
         let boots = !step.is_quick();
         if boots {
-            self.deployment.kill(host);
-            self.deployment.hardware[host].boot();
+            self.deployment.reboot(host);
         }
-        self.set_clock(host, step.choose(&[CLOCK_ERROR, -CLOCK_ERROR]).unwrap_or_default());
+        self.deployment.set_clock(host, step.choose(&[CLOCK_ERROR, -CLOCK_ERROR]).unwrap_or_default());
         if boots {
             self.start(&[host])?;
         }
@@ -135,7 +133,7 @@ impl Site {
             let violation = self.await_status(Truth::Broken(&flaw), &self.entry(host))?;
             self.violations.extend(violation);
         }
-        self.set_clock(host, 0);
+        self.deployment.set_clock(host, 0);
         Ok(())
     }
 
@@ -147,10 +145,11 @@ impl Site {
         let is_lost = step.action == Action::LoseDirectory && self.model.topology.is_cluster();
         let id = if is_lost { Some(self.id(host)?) } else { None };
         let fault = if step.action == Action::Pause { Fault::Pause(host) } else { Fault::Kill(host) };
-        self.deployment.cause(&fault)?;
+        self.deployment.cause(&fault);
         if step.is_quick() && matches!(step.action, Action::Kill | Action::Pause) {
             self.wait_out(if step.action == Action::Pause { MOMENT } else { Duration::ZERO })?;
-            return Ok(self.deployment.mend()?);
+            self.deployment.mend();
+            return Ok(());
         }
         match &replicas {
             Some(replicas) => primary = self.await_successor(replicas)?,
@@ -158,7 +157,7 @@ impl Site {
         }
         let is_by_hand = self.model.topology.discovery() == Discovery::Configured && replicas.is_some();
         if step.action == Action::Pause {
-            self.deployment.mend()?;
+            self.deployment.mend();
             return if is_by_hand { self.follow(host, primary) } else { Ok(()) };
         }
         // The old primary of a pair without a coordinator is unknown to its successor.
@@ -184,8 +183,8 @@ impl Site {
     /// Starts a killed server with what the accident has left of it. `id` is the one that it has lost.
     fn bring_back(&mut self, accident: Action, host: usize, primary: usize, id: Option<String>) -> Done {
         match accident {
-            Action::LoseData => self.lose_data(host)?,
-            Action::LoseDirectory => self.deployment.remove_files(host, |_| true)?,
+            Action::LoseData => self.lose_data(host),
+            Action::LoseDirectory => self.deployment.remove_files(host, |_| true),
             Action::OldDirectory => self.put_old_directory_back(host)?,
             Action::NewAddress => self.renumber(&[host])?,
             _ => {}
@@ -207,8 +206,8 @@ impl Site {
         }
     }
 
-    pub(super) fn lose_data(&self, host: usize) -> Done {
-        Ok(self.deployment.remove_files(host, |name| name != "nodes.conf")?)
+    pub(super) fn lose_data(&self, host: usize) {
+        self.deployment.remove_files(host, |name| name != "nodes.conf");
     }
 
     /// Waits until one of the replicas leads, and returns it. Without a coordinator, the operator promotes it.
@@ -248,13 +247,17 @@ impl Site {
     /// All servers lose power, or all processes are killed. Then the server `victim` loses its data, too.
     pub(super) fn black_out(&mut self, step: Step, victim: Option<usize>) -> Done {
         if step.action == Action::PowerLoss {
-            self.deployment.cause(&Fault::PowerOff(self.deployment.servers()))?;
-            return Ok(self.deployment.mend()?);
+            let servers = self.deployment.servers();
+            self.deployment.strike(&Fault::PowerOff(servers));
+            return Ok(());
         }
         let hosts = step.rotate(self.deployment.all());
-        self.deployment.kill_together(&hosts)?;
-        victim.map_or(Ok(()), |host| self.lose_data(host))?;
-        Ok(self.deployment.start_processes(&hosts)?)
+        self.deployment.kill_together(&hosts);
+        if let Some(host) = victim {
+            self.lose_data(host);
+        }
+        self.deployment.start_processes(&hosts);
+        Ok(())
     }
 
     /// Gives hosts new addresses. The operator replaces the old ones in the files that no running Sentinel rewrites.
@@ -295,9 +298,10 @@ impl Site {
 
     pub(super) fn put_old_directory_back(&mut self, host: usize) -> Done {
         let copy = self.old_directories.get(&host).ok_or_else(|| format!("host {host} has no old directory"))?;
-        self.deployment.remove_files(host, |_| true)?;
+        self.deployment.remove_files(host, |_| true);
         self.shell(&["cp", "-a", &format!("{copy}/."), &self.deployment.data(host).to_string_lossy()])?;
         // durable.md: never restore an old sync-set.conf.
-        Ok(self.deployment.remove_files(host, |name| name == "sync-set.conf")?)
+        self.deployment.remove_files(host, |name| name == "sync-set.conf");
+        Ok(())
     }
 }

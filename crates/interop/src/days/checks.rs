@@ -205,7 +205,7 @@ impl Site {
                 None => Ok(replies.pop().unwrap_or(Reply::Null)),
             }
         };
-        self.deployment.as_client(|| groups.iter().map(last).collect())?
+        self.deployment.as_client(|| groups.iter().map(last).collect())
     }
 
     /// Loads the functions into each primary, if the day has any.
@@ -319,12 +319,12 @@ impl Site {
             Some(Usage { memory, descriptors, log })
         };
         let judge = |host: &usize| {
-            let usage = usage(deployment.pid(*host)?, deployment.log(*host))?;
+            let usage = usage(deployment[*host].process.as_ref()?.id(), deployment[*host].log())?;
             oracles::process(&format!("the process on host {host}"), &usage, age)
                 .or_else(|| oracles::resident(*host, usage.memory).filter(|_| self.model.has(Setting::Cache)))
         };
         let of_service = self.services.iter().find_map(|(name, service)| {
-            oracles::process(name, &usage(service.child.id(), deployment.read_log(name))?, age)
+            oracles::process(name, &usage(service.process.id(), self.read_log(name))?, age)
         });
         self.deployment.nodes.keys().find_map(judge).or(of_service).map_or(Ok(()), Err)
     }
@@ -355,7 +355,7 @@ impl Site {
         Copy {
             host,
             digest: self.deployment.say(host, "DEBUG DIGEST").unwrap_or_else(|why| why),
-            libraries: self.deployment.ask(host, &["FUNCTION", "LIST"]).map_or(0, |all| all.items().len()),
+            libraries: self.deployment.call(host, &["FUNCTION", "LIST"]).map_or(0, |all| all.items().len()),
             expiries: expiries.iter().flatten().filter_map(Reply::integer).collect(),
         }
     }

@@ -84,7 +84,7 @@ pub(super) struct Clients {
 
 impl Clients {
     /// Starts a writer, and the clients that the settings name.
-    pub(super) fn start(&mut self, deployment: &Deployment, model: &Model) -> Result<(), String> {
+    pub(super) fn start(&mut self, deployment: &Deployment, model: &Model) {
         let others = CLIENTS.iter().filter(|(setting, _)| model.has(*setting)).map(|(_, turn)| *turn);
         for (index, turn) in [Player::write as Turn].into_iter().chain(others).enumerate() {
             let directory = deployment.directory.clone();
@@ -105,9 +105,8 @@ impl Clients {
                 gateway: None,
             };
             let start = || self.crew.repeat(move |traffic| player.take_turn(turn, PACE[index.min(1)], traffic));
-            deployment.as_client(start)?;
+            deployment.as_client(start);
         }
-        Ok(())
     }
 
     /// Checks that each client has succeeded with all tags in a row since [`Crew::begin_round`].

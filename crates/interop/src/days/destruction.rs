@@ -31,29 +31,27 @@ impl Site {
             _ if rng.below(2) == 0 => self.primary(step)?,
             _ => one_of(&mut rng, &hosts),
         };
-        let lan = &self.deployment.lan;
+        let lan = self.deployment.lan();
         hosts.retain(|host| lan.machine(*host) == lan.machine(victim));
         let at = Instant::now() + span * rng.below(100) as u32 / 100;
         self.destruction = Destruction::Due { hosts, at };
         Ok(())
     }
 
-    pub(super) fn destroy_if_due(&mut self) -> Done {
-        match self.destruction {
-            Destruction::Due { at, .. } if Instant::now() >= at => self.destroy_now(),
-            _ => Ok(()),
+    pub(super) fn destroy_if_due(&mut self) {
+        if matches!(self.destruction, Destruction::Due { at, .. } if Instant::now() >= at) {
+            self.destroy_now();
         }
     }
 
     /// Does nothing unless a destruction is scheduled.
-    pub(super) fn destroy_now(&mut self) -> Done {
+    pub(super) fn destroy_now(&mut self) {
         if let Destruction::Due { hosts, .. } = &self.destruction {
-            self.deployment.destroy(hosts)?;
+            self.deployment.destroy(hosts);
             self.destruction = Destruction::Done { hosts: hosts.clone() };
             // The table in an old directory would name a node that is gone.
             self.old_directories.clear();
         }
-        Ok(())
     }
 
     pub(super) fn destroyed(&self) -> &[usize] {
@@ -69,13 +67,13 @@ impl Site {
 
     /// hosts.md: a host that has lost its disk only has to be started.
     pub(super) fn replace_destroyed(&mut self) -> Done {
-        self.destroy_now()?;
+        self.destroy_now();
         let hosts = self.destroyed().to_vec();
         let goal = format!("writes go on without the destroyed hosts {hosts:?}");
         self.note("sleep 3");
         self.wait(&goal, |site| site.check_plain_ports(&site.survivors(), write))?;
         self.destruction = Destruction::None;
-        self.deployment.reconnect(&hosts)?;
+        self.deployment.reconnect(&hosts);
         self.start(&hosts)
     }
 }

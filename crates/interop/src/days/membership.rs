@@ -14,12 +14,12 @@ impl Site {
         self.deployment.nodes.insert(host, (role, self.program(host, role)?));
         // A new machine does not inherit the address of the one that has left this host.
         if self.deployment.data(host).exists() {
-            self.deployment.remove_files(host, |_| true)?;
+            self.deployment.remove_files(host, |_| true);
             if self.model.topology != Topology::StorePairs {
                 self.deployment.renumber(host)?;
             }
         }
-        self.configure(host, primary)?;
+        self.configure(host, primary);
         Ok(host)
     }
 

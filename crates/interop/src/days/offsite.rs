@@ -50,13 +50,13 @@ impl Site {
     /// Starts the backup and the standby that the day has, and waits for their first copies.
     pub(super) fn open_offsite(&mut self, plan: Plan) -> Done {
         if self.model.has(Setting::Backup) {
-            self.run_backup(plan)?;
+            self.run_backup(plan);
         }
         if self.model.has(Setting::Standby) {
             let standby = self.open_target("standby", STANDBY, plan.standby_shards)?;
-            self.run_link("source-link", SOURCE, [SOURCE_LINK, STANDBY_LINK])?;
+            self.run_link("source-link", SOURCE, [SOURCE_LINK, STANDBY_LINK]);
             let servers = format!("{} --standby", self.addresses(&standby));
-            self.run_link("standby-link", &servers, [STANDBY_LINK, SOURCE_LINK])?;
+            self.run_link("standby-link", &servers, [STANDBY_LINK, SOURCE_LINK]);
             self.standby = Some(standby);
             self.await_link(STANDBY_LINK, "standby")?;
         }
@@ -67,18 +67,16 @@ impl Site {
         Ok(())
     }
 
-    fn run_backup(&mut self, plan: Plan) -> Done {
+    fn run_backup(&mut self, plan: Plan) {
         let archive = self.path("archive");
         let spool = self.path("spool");
         let access = self.access(RECORDER);
         let rotation = if plan.rotates { " --full-every 20s --keep 30s" } else { "" };
-        self.serve(
-            "backup",
-            &format!("backup run {SOURCE} {archive} --dir {spool} --upload-every 2s{rotation}{access}"),
-        )
+        let line = format!("backup run {SOURCE} {archive} --dir {spool} --upload-every 2s{rotation}{access}");
+        self.serve("backup", &line);
     }
 
-    fn run_link(&mut self, name: &str, servers: &str, [own, peer]: [u16; 2]) -> Done {
+    fn run_link(&mut self, name: &str, servers: &str, [own, peer]: [u16; 2]) {
         let own = self.beside(own);
         let peer = self.endpoint_beside(peer);
         let access = self.access(LINK);
@@ -87,7 +85,7 @@ impl Site {
             let [certificate, key, authority] = ["link.crt", "link.key", "ca.crt"].map(|name| self.path(name));
             line += &format!(" --link-cert {certificate} --link-key {key} --link-cacert {authority}");
         }
-        self.serve(name, &line)
+        self.serve(name, &line);
     }
 
     fn link_line(&self, action: &str, port: u16) -> String {
@@ -217,7 +215,7 @@ impl Site {
             if read(self)? == before {
                 return Ok(before);
             }
-            self.run_backup(plan)?;
+            self.run_backup(plan);
         }
         Err("the data keep changing without clients".to_owned().into())
     }

@@ -22,7 +22,7 @@ impl Site {
         let mut rng = Rng::new(u64::from(step.pick) << 8 | self.deployment.nodes.len() as u64);
         let mut hosts = self.deployment.all();
         let shards = self.deployment.check_links()?;
-        self.deployment.kill_together(&hosts)?;
+        self.deployment.kill_together(&hosts);
         let mut victims = Vec::new();
         for (primary, mut copies) in shards {
             copies.push(primary);
@@ -34,18 +34,18 @@ impl Site {
         for host in victims {
             match rng.below(3) {
                 0 if self.old_directories.contains_key(&host) => self.put_old_directory_back(host)?,
-                1 => self.deployment.remove_files(host, |name| name == "appendonlydir" || name == "dump.rdb")?,
+                1 => self.deployment.remove_files(host, |name| name == "appendonlydir" || name == "dump.rdb"),
                 2 if self.model.topology.forms_itself() => {
-                    self.deployment.remove_files(host, |_| true)?;
+                    self.deployment.remove_files(host, |_| true);
                     // The table in an old directory would name a node that is gone.
                     self.old_directories.clear();
                 }
-                _ => self.lose_data(host)?,
+                _ => self.lose_data(host),
             }
         }
         let gap = one_of(&mut rng, &[0, 1000, 4000]);
         while !hosts.is_empty() {
-            self.deployment.start_process(take_one(&mut rng, &mut hosts))?;
+            self.deployment.start_processes(&[take_one(&mut rng, &mut hosts)]);
             self.sleep(Duration::from_millis(rng.below(gap + 1)))?;
         }
         Ok(())

@@ -63,10 +63,10 @@ impl Site {
         }
         for (port, metrics) in PROXIES {
             let options = format!("--listen 127.0.0.1:{port} --metrics 127.0.0.1:{metrics}{}", self.access(ADMIN));
-            self.serve(&format!("proxy{port}"), &format!("proxy {SOURCE} {options}"))?;
+            self.serve(&format!("proxy{port}"), &format!("proxy {SOURCE} {options}"));
         }
         self.note("# Left out: Prometheus watches the hosts and the proxies.");
-        self.prometheus = Some(self.deployment.as_client(Prometheus::start)?);
+        self.prometheus = Some(self.deployment.as_client(Prometheus::start));
         self.judge_silence()
     }
 
@@ -76,7 +76,7 @@ impl Site {
         let hosts = self.deployment.servers().into_iter().map(|host| self.deployment.metrics_address(host));
         let targets = hosts.chain(PROXIES.map(|(_, metrics)| localhost(metrics)));
         prometheus.set_jobs(&[(JOB.to_owned(), targets.map(|target| target.to_string()).collect())]);
-        self.deployment.as_client(|| ask(prometheus))
+        Ok(self.deployment.as_client(|| ask(prometheus)))
     }
 
     fn check_proxies(&self) -> Result<(), String> {

@@ -2,7 +2,7 @@
 
 use quorate_client::Reply;
 
-use super::day::{Setting, Step, Target};
+use super::day::{Action, Setting, Step, Target};
 use super::directives::{SENTINEL_PASSWORD, offsite_users, persistence};
 use super::site::{Done, Site};
 use crate::harness::Topology;
@@ -17,7 +17,7 @@ impl Site {
     pub(super) fn open(&mut self) -> Done {
         let (sentinels, others) = self.sentinels_and_others();
         for host in others.iter().chain(&sentinels) {
-            self.configure(*host, 0)?;
+            self.configure(*host, 0);
         }
         // durable.md: the first primary starts before its replicas.
         // production.md: new hosts with a profile admit nobody before all of them run.
@@ -144,7 +144,7 @@ impl Site {
 
     pub(super) fn upgrade(&mut self) -> Done {
         let new = Program::Quorate(self.builds.server.clone());
-        self.model.apply(Step { action: super::Action::Upgrade, pick: 0, accident: None });
+        self.model.apply(Step { action: Action::Upgrade, pick: 0, accident: None });
         let keeps = |role: Role| self.model.topology == Topology::RedisSentinel && role == Role::Sentinel;
         // maintenance.md: the Sentinels come first.
         let (sentinels, others) = self.sentinels_and_others();
@@ -156,7 +156,7 @@ impl Site {
             }
             if was_foreign {
                 // The file of a former Redis or Valkey server gets the directives that only Quorate has.
-                site.configure(host, site.deployment.primaries().first().copied().unwrap_or(host))?;
+                site.configure(host, site.deployment.primaries().first().copied().unwrap_or(host));
             } else if site.deployment.role(host) == Role::Server {
                 if site.model.needs_login_at_sentinels() {
                     site.edit(host, "sentinel-login-pass", SENTINEL_PASSWORD)?;
@@ -169,11 +169,15 @@ impl Site {
         })
     }
 
-    /// Stops all processes at once, as the end of a compose file or a planned cut of power does. `meanwhile` runs
-    /// before they start again.
-    pub(super) fn restart_all(&mut self, step: Step, meanwhile: impl FnOnce(&mut Site) -> Done) -> Done {
+    /// Stops all processes at once, as the end of a compose file or a planned cut of power does. Meanwhile the server `victim`
+    /// loses its data, or the hosts get new addresses.
+    pub(super) fn restart_all(&mut self, step: Step, victim: Option<usize>) -> Done {
         self.stop(&self.deployment.all())?;
-        meanwhile(self)?;
+        if step.action == Action::NewAddresses {
+            self.renumber(&self.deployment.all())?;
+        } else if let Some(host) = victim {
+            self.lose_data(host);
+        }
         self.start(&step.rotate(self.deployment.all()))
     }
 
@@ -313,7 +317,7 @@ impl Site {
     pub(super) fn id(&mut self, host: usize) -> Done<String> {
         let id = self.wait("a node tells its ID", |site| site.deployment.say(host, "CLUSTER MYID"))?;
         self.note(format!("ID{host}=$(cli {host} cluster myid)"));
-        self.deployment.lan.journal.abbreviate(&id, &format!("$ID{host}"));
+        self.deployment.lan().journal.abbreviate(&id, &format!("$ID{host}"));
         Ok(id)
     }
 }

@@ -97,7 +97,7 @@ pub fn play(day: &Day, builds: &Builds, directory: &Path) -> Result<Outcome, Str
     let plan = Plan::of(day);
     let done = begin(&mut site, plan).and_then(|()| site.judge_events());
     let mut goes_on = conclude(&mut site, None, done);
-    let set_up = site.deployment.lan.journal.script().len();
+    let set_up = site.deployment.lan().journal.script().len();
     for (index, step) in day.steps.iter().copied().enumerate() {
         if goes_on {
             site.note(format!("\n# step {}: {step}", index + 1));
@@ -117,13 +117,16 @@ pub fn play(day: &Day, builds: &Builds, directory: &Path) -> Result<Outcome, Str
         let done = site.judge_backup(plan).map_err(|failure| Violation { oracle: Oracle::Backup, ..failure });
         conclude(&mut site, None, done);
     }
-    let script = site.deployment.lan.journal.script();
+    let script = site.deployment.lan().journal.script();
     if !findings.is_empty() {
         keep(&site, day, &script, directory).map_err(|error| format!("{}: {error}", directory.display()))?;
     }
     // A failed day may have further crashes, at which the end of the hosts would panic.
     for host in (0..site.deployment.client_host()).filter(|_| !findings.is_empty()) {
         site.deployment.take_exit(host);
+    }
+    for service in site.services.values_mut().filter(|_| !findings.is_empty()) {
+        service.process.take_exit();
     }
     let writes = site.clients.ledger.lock().writes.iter().filter(|write| write.is_acknowledged).count();
     let has_needed_operator = site.has_needed_operator;
@@ -139,7 +142,7 @@ fn begin(site: &mut Site, plan: Plan) -> Done {
         .map(|host| host.to_string())
         .collect();
     site.note(format!("write {} &", hosts.join(" ")));
-    site.clients.start(&site.deployment, &site.model)?;
+    site.clients.start(&site.deployment, &site.model);
     site.open_offsite(plan)?;
     site.open_monitoring()?;
     site.await_clients()?;
@@ -224,7 +227,7 @@ fn act(site: &mut Site, step: Step) -> Done {
     match step.action {
         Action::Restart => site.restart(site.target(step, false)?, &|_, _| Ok(())),
         Action::RestartEach => site.roll(site.deployment.all(), &|_, _| Ok(())),
-        Action::RestartAll => site.restart_all(step, |site| victim.map_or(Ok(()), |host| site.lose_data(host))),
+        Action::RestartAll | Action::NewAddresses => site.restart_all(step, victim),
         Action::Handover => site.handover(step),
         Action::AddNode => site.add_replica(site.primary(step)?),
         Action::RemoveNode => site.remove_node(step),
@@ -241,7 +244,6 @@ fn act(site: &mut Site, step: Step) -> Done {
         Action::Upgrade => site.upgrade(),
         Action::KillAll | Action::PowerLoss => site.black_out(step, victim),
         Action::Outage => site.outage(step),
-        Action::NewAddresses => site.restart_all(step, |site| site.renumber(&site.deployment.all())),
         Action::CpuLimit | Action::Partition | Action::FullDisk => site.disturb(step),
         Action::SlowDisk => site.slow_disk(step),
         Action::HungDisk => site.hang_disk(step),
@@ -268,7 +270,7 @@ fn act(site: &mut Site, step: Step) -> Done {
 
 fn keep(site: &Site, day: &Day, script: &str, directory: &Path) -> std::io::Result<()> {
     fs::create_dir_all(directory)?;
-    for entry in fs::read_dir(site.deployment.path())? {
+    for entry in fs::read_dir(site.deployment.place())? {
         let path = entry?.path();
         if let Some(name) = path.file_name()
             && path.extension().is_some_and(|end| ["log", "conf", "crt", "key"].iter().any(|kept| end == *kept))

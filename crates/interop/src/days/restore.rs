@@ -35,7 +35,7 @@ impl Site {
         for hosts in [&sentinels[..], &replicas, &[primary]] {
             self.stop(hosts)?;
         }
-        self.deployment.remove_files(primary, |_| true)?;
+        self.deployment.remove_files(primary, |_| true);
         self.shell(&["cp", &copy, &snapshot])?;
         let has_log = self.model.has(Setting::Everysec) || self.model.has(Setting::Always);
         self.edit(primary, "appendonly", "no")?;
@@ -46,7 +46,7 @@ impl Site {
             self.await_persistence(primary)?;
         }
         for host in &replicas {
-            self.deployment.remove_files(*host, |name| name == "dump.rdb" || name == "appendonlydir")?;
+            self.deployment.remove_files(*host, |name| name == "dump.rdb" || name == "appendonlydir");
         }
         self.start(&replicas)?;
         self.await_links()?;
@@ -61,8 +61,8 @@ impl Site {
             self.deployment.kill(*host);
         }
         for host in &hosts {
-            self.deployment.remove_files(*host, |_| true)?;
-            self.configure(*host, *host)?;
+            self.deployment.remove_files(*host, |_| true);
+            self.configure(*host, *host);
         }
         self.start(&hosts)?;
         self.form_cluster()?;

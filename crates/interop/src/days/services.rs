@@ -5,12 +5,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
-use std::process::Child;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_stdx::Rng;
-use rustix::process::{Pid, Signal, kill_process};
 
 use super::clients::LIMITS;
 use super::day::{Setting, Step};
@@ -36,7 +34,7 @@ pub(super) struct Service {
     /// The login and the deployment's addresses that it was started with.
     login: Vec<String>,
     endpoints: Vec<String>,
-    pub(super) child: Child,
+    pub(super) process: crate::Process,
     fate: Fate,
 }
 
@@ -45,13 +43,6 @@ enum Fate {
     Runs { since: Instant },
     Dies { at: Instant, pause: Duration },
     Returns { at: Instant },
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill().and_then(|()| self.child.wait());
-    }
 }
 
 fn silence(error: std::io::Error) -> String {
@@ -82,26 +73,22 @@ impl Site {
     }
 
     /// Starts `quorate LINE`, or kills it and starts it again. Only a service of the deployment gets its new password.
-    pub(super) fn serve(&mut self, name: &str, line: &str) -> Done {
+    pub(super) fn serve(&mut self, name: &str, line: &str) {
         let kept = self.services.remove(name).filter(|_| !line.contains(SOURCE)).map(|old| old.login.clone());
         let login = kept.unwrap_or_else(|| self.deployment.directory.get().login);
-        let deployment = &self.deployment;
         let host = self.deployment.client_host();
         let endpoints = self.endpoints();
         let arguments = words(line.replace(SOURCE, &endpoints.join(",")));
-        let passwords = self.passwords(&login);
-        let variables: String = passwords.iter().map(|(name, value)| format!("{name}={value} ")).collect();
+        let variables: String = self.passwords(&login).iter().map(|(name, value)| format!("{name}={value} ")).collect();
         self.note(format!("{variables}serve {name} {host} {} {}", self.builds.server.display(), quoted(&arguments)));
-        let log = deployment.append_log(name, &format!("$ quorate {}\n", arguments.join(" ")))?;
-        let mut command = deployment.command(self.builds.server.as_os_str());
-        let child = deployment.spawn(host, command.args(arguments).envs(passwords), log)?;
+        self.append_log(name, &format!("$ quorate {}\n", arguments.join(" ")));
+        let process = self.spawn(name, &arguments, &login);
         let fate = Fate::Runs { since: Instant::now() };
-        self.services.insert(name.to_owned(), Service { line: line.to_owned(), login, endpoints, child, fate });
-        Ok(())
+        self.services.insert(name.to_owned(), Service { line: line.to_owned(), login, endpoints, process, fate });
     }
 
     fn failure_of(&self, name: &str, what: &str) -> Violation {
-        let text = format!("{name} {what}: {}", self.deployment.read_log(name).lines().last().unwrap_or_default());
+        let text = format!("{name} {what}: {}", self.read_log(name).lines().last().unwrap_or_default());
         Violation { oracle: Oracle::Process, text }
     }
 
@@ -125,19 +112,19 @@ impl Site {
             let is_outdated = service.login != self.deployment.directory.lock().login
                 || !service.endpoints.iter().any(|endpoint| endpoints.contains(endpoint));
             let line = service.line.clone();
-            match (service.fate, service.child.try_wait()) {
+            match (service.fate, service.process.take_exit()) {
                 (Fate::Returns { at }, _) if now < at => {}
-                (Fate::Returns { .. }, _) => self.serve(&name, &line)?,
-                (_, Ok(Some(status))) => {
+                (Fate::Returns { .. }, _) => self.serve(&name, &line),
+                (_, Some(status)) => {
                     self.services.remove(&name);
                     return Err(self.failure_of(&name, &format!("has ended with {status}")));
                 }
                 (Fate::Dies { at, pause }, _) if now >= at => {
-                    service.child.kill().map_err(|error| format!("can't kill {name}: {error}"))?;
+                    service.process.signal("-KILL");
                     service.fate = Fate::Returns { at: now + pause };
                     self.note(format!("signal KILL {name}; ended {name}"));
                 }
-                _ if is_outdated && line.contains(SOURCE) => self.serve(&name, &line)?,
+                _ if is_outdated && line.contains(SOURCE) => self.serve(&name, &line),
                 _ => {}
             }
         }
@@ -157,10 +144,9 @@ impl Site {
         self.await_services()?;
         let mut service = self.services.remove(name).ok_or_else(|| format!("{name} does not run"))?;
         self.note(format!("signal TERM {name}; ended {name}"));
-        kill_process(Pid::from_child(&service.child), Signal::TERM).map_err(|error| error.to_string())?;
-        let status = self.wait(&format!("{name} ends"), |_| {
-            service.child.try_wait().ok().flatten().ok_or("it ignores SIGTERM".into())
-        })?;
+        service.process.signal("-TERM");
+        let status =
+            self.wait(&format!("{name} ends"), |_| service.process.take_exit().ok_or("it ignores SIGTERM".into()))?;
         if status.success() { Ok(()) } else { Err(self.failure_of(name, &format!("ends after SIGTERM with {status}"))) }
     }
 
@@ -186,7 +172,7 @@ impl Site {
             let text = format!("port {port}\nbind {ip}\nprotected-mode no\ndir {data}\n{cluster}{lines}");
             self.note(format!("mkdir {service}; cat > {service}.conf <<END\n{text}END"));
             fs::create_dir(data).and_then(|()| fs::write(&file, text)).map_err(|error| error.to_string())?;
-            self.serve(&service, &format!("server {file}"))?;
+            self.serve(&service, &format!("server {file}"));
         }
         self.note("sleep 1");
         for shard in 0..target.seeds.len() {
@@ -200,8 +186,7 @@ impl Site {
                 }
                 self.say_at(&target, shard, line).unwrap_or_else(|why| why)
             };
-            let wait = |what: &str, holds: &dyn Fn() -> bool| self.deployment.await_that(what, holds);
-            assemble(shards.into(), &shares(shards.into()), (target.seeds[0], first_port + 10_000), ask, wait)?;
+            assemble(shards.into(), &shares(shards.into()), (target.seeds[0], first_port + 10_000), ask);
         }
         Ok(target)
     }
@@ -210,7 +195,7 @@ impl Site {
     pub(super) fn ask_at(&self, place: &Directory, seed: usize, lines: &[String]) -> Result<Vec<Reply>, String> {
         let address = place.seeds[seed];
         let ask = || ask_all(&mut place.connect(address, LIMITS).map_err(silence)?, lines);
-        self.deployment.as_client(ask)?.map_err(|why| format!("{address} {why}"))
+        self.deployment.as_client(ask).map_err(|why| format!("{address} {why}"))
     }
 
     pub(super) fn say_at(&self, place: &Directory, seed: usize, line: &str) -> Result<String, String> {

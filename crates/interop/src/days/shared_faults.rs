@@ -52,9 +52,7 @@ pub(super) fn write(tag: usize) -> String {
 impl Site {
     /// Connects from the clients' host.
     fn connect(&self, address: std::net::SocketAddr) -> Result<Client, String> {
-        let directory = self.deployment.directory.get();
-        let connect = || directory.connect(address, LIMITS);
-        let connected = self.deployment.as_client(connect)?;
+        let connected = self.deployment.as_client(|| self.deployment.directory.get().connect(address, LIMITS));
         connected.map_err(|error| format!("can't connect to {address}: {error}"))
     }
 
@@ -151,7 +149,8 @@ impl Site {
     pub(super) fn fill_disks(&mut self, step: Step) -> Done {
         let gateway = self.target(step, true)?;
         self.schedule_destruction(step, DANGER_TIME)?;
-        self.deployment.cause_all(step.rotate(self.deployment.servers()).into_iter().map(Fault::FullDisk))?;
+        let hosts = step.rotate(self.deployment.servers());
+        self.deployment.cause_all(hosts.into_iter().map(Fault::FullDisk));
         // Small writes still fit into the last block of a file.
         let large = ["SET".to_owned(), key(0, "filling"), "x".repeat(200_000)];
         self.demand_of_all_hosts("full disks refuse writes", |site| match site.connect_plain(gateway)?.call(&large) {
@@ -161,7 +160,8 @@ impl Site {
         self.hold(FAULT_TIME)?;
         self.demand_of_all_hosts("full disks serve reads", Site::check_reads)?;
         self.demand_report("all disks are full")?;
-        Ok(self.deployment.mend()?)
+        self.deployment.mend();
+        Ok(())
     }
 
     /// A firewall between the hosts drops the packets for the data port or the bus port, in one direction. Or the network drops
@@ -171,7 +171,7 @@ impl Site {
         let host = self.target(step, true)?;
         let port = self.deployment.address(host).port() + if step.is_quick() { BUS_OFFSET } else { 0 };
         self.schedule_destruction(step, DANGER_TIME)?;
-        let lan = &self.deployment.lan;
+        let lan = self.deployment.lan();
         let mut bystanders = step.rotate(self.deployment.servers());
         bystanders.retain(|other| lan.machine(*other) != lan.machine(host));
         let ends = match step.choose(&[FromAll, ToAll, FromOne]).unwrap_or(FromAll) {
@@ -186,12 +186,13 @@ impl Site {
         let passes_small_packets = !step.is_quick() && step.pick % 5 > 2;
         let fault = if passes_small_packets { Fault::SmallPackets(ends, port) } else { Fault::BlockedPort(ends, port) };
         let flaw = format!("the network has the fault {fault:?}");
-        self.deployment.cause(&fault)?;
+        self.deployment.cause(&fault);
         self.hold(FAULT_TIME)?;
         let fill_packets = |site: &Site| site.check_plain_ports(&bystanders, |tag| write(tag) + &"0".repeat(2000));
         self.demand_of_all_hosts(&format!("writes go on while {flaw}"), fill_packets)?;
         self.demand_report(&flaw)?;
-        Ok(self.deployment.mend()?)
+        self.deployment.mend();
+        Ok(())
     }
 
     /// tls.md: all certificates expire. The operator then copies new files, and does nothing else.

@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
-use rustix::process::Signal;
 
 use super::clients::Clients;
 use super::day::{Action, Day, Setting, Step, Target};
@@ -173,7 +173,7 @@ impl Site {
 
     /// A file of the day, as an argument of a program.
     pub(super) fn path(&self, name: &str) -> String {
-        self.deployment.path().join(name).display().to_string()
+        self.deployment.place().join(name).display().to_string()
     }
 
     /// Adds a line to the shell script of the day.
@@ -183,7 +183,7 @@ impl Site {
 
     /// Runs a program, and adds it to that script.
     pub(super) fn shell(&self, words: &[&str]) -> Done {
-        Ok(self.deployment.lan.journal.run(words, "")?)
+        Ok(self.deployment.lan().journal.run(words, "")?)
     }
 
     /// Replaces the files of the certificate, if the day has TLS.
@@ -206,7 +206,7 @@ impl Site {
     }
 
     fn tls_options(&self) -> String {
-        let directory = self.deployment.path().display();
+        let directory = self.deployment.place().display();
         let options =
             format!(" --tls --cacert {directory}/ca.crt --cert {directory}/node.crt --key {directory}/node.key");
         if self.model.has_tls() { options } else { String::new() }
@@ -258,13 +258,13 @@ impl Site {
             name: self.deployment.name(host),
             port: self.deployment.address(host).port(),
             password: &self.password,
-            directory: self.deployment.path(),
+            directory: self.deployment.place(),
         }
     }
 
     /// Writes a new configuration file for a process that joins `primary`.
-    pub(super) fn configure(&mut self, host: usize, primary: usize) -> Done {
-        Ok(self.deployment.configure(host, primary, &self.process(host).lines())?)
+    pub(super) fn configure(&mut self, host: usize, primary: usize) {
+        self.deployment.write_config(host, primary, &self.process(host).lines());
     }
 
     /// Replaces a directive in a configuration file.
@@ -279,7 +279,7 @@ impl Site {
 
     /// Starts processes at once, and waits until each has loaded its data.
     pub(super) fn start(&mut self, hosts: &[usize]) -> Done {
-        self.deployment.start_processes(hosts)?;
+        self.deployment.start_processes(hosts);
         for host in hosts {
             self.note(format!("retry says PONG {} ping", self.deployment.cli(*host)));
             self.wait("a process answers", |site| match site.deployment.say(*host, "PING") {
@@ -294,7 +294,7 @@ impl Site {
     pub(super) fn stop(&mut self, hosts: &[usize]) -> Done {
         if self.interruption.as_ref().is_some_and(|accident| hosts.contains(&accident.host) && accident.ends.is_some())
         {
-            self.end_interruption()?;
+            self.end_interruption();
             // A process that has just started may not handle the signal yet.
             self.wait("a process answers", |site| {
                 for host in hosts {
@@ -305,9 +305,7 @@ impl Site {
         }
         // The operator does not start a process twice, so no accident hits one that it stops.
         self.interruption.take_if(|accident| hosts.contains(&accident.host));
-        for host in hosts {
-            self.deployment.signal(*host, Signal::TERM)?;
-        }
+        self.deployment.signal_all(hosts, "TERM");
         let deadline = Instant::now() + WAIT_MAX;
         'hosts: for host in hosts {
             self.note(format!("ended {host}"));
@@ -331,25 +329,25 @@ impl Site {
     pub(super) fn sleep(&mut self, time: Duration) -> Done {
         std::thread::sleep(time);
         self.tend_services()?;
-        self.destroy_if_due()?;
+        self.destroy_if_due();
         let now = Instant::now();
         match &mut self.interruption {
             Some(accident) if accident.ends.is_none() && now >= accident.begins => {
                 accident.ends = Some(now + NODE_TIMEOUT * 3 / 2);
                 self.has_accident = true;
                 self.was_interrupted = true;
-                self.deployment.cause(&accident.fault)?;
+                self.deployment.cause(&accident.fault);
             }
-            Some(Interruption { ends: Some(ends), .. }) if now >= *ends => self.end_interruption()?,
+            Some(Interruption { ends: Some(ends), .. }) if now >= *ends => self.end_interruption(),
             _ => {}
         }
         Ok(())
     }
 
-    fn end_interruption(&mut self) -> Done {
+    fn end_interruption(&mut self) {
         self.interruption = None;
         self.note("sleep 3");
-        Ok(self.deployment.mend()?)
+        self.deployment.mend();
     }
 
     /// Waits until the interruption has begun and ended.
@@ -376,7 +374,7 @@ impl Site {
         loop {
             let mut hosts = self.deployment.all().into_iter();
             if let Some((host, status)) = hosts.find_map(|host| Some((host, self.deployment.take_exit(host)?))) {
-                let last = self.deployment.log(host).lines().last().unwrap_or_default().to_owned();
+                let last = self.deployment[host].log().lines().last().unwrap_or_default().to_owned();
                 let text = format!("the process on host {host} has ended with {status}: {last}");
                 return Err(Violation { oracle: Oracle::Process, text });
             }
@@ -449,26 +447,37 @@ impl Site {
 
     /// Runs a tool on the clients' host. Returns its exit status and its output; no status if it did not end in time.
     pub(super) fn run_tool(&mut self, line: &str) -> Done<(Option<i32>, String)> {
-        let failed = |error: std::io::Error| format!("can't run quorate {line}: {error}");
-        let path = self.path("tool.out");
-        let deployment = &self.deployment;
-        let mut command = deployment.command(self.builds.server.as_os_str());
-        command.args(self.tool_words(line)).envs(self.passwords(&self.deployment.directory.get().login));
-        let mut child =
-            deployment.spawn(self.deployment.client_host(), &mut command, File::create(&path).map_err(failed)?)?;
+        // The first tool finds no file.
+        let _ = fs::remove_file(self.path("tool.log"));
+        let mut tool = self.spawn("tool", &self.tool_words(line), &self.deployment.directory.get().login);
         let deadline = Instant::now() + 2 * WAIT_MAX;
-        let mut slept = Ok(());
-        while slept.is_ok() && Instant::now() < deadline && matches!(child.try_wait(), Ok(None)) {
-            slept = self.sleep(LOOK_PAUSE / 10);
+        while Instant::now() < deadline && !tool.has_ended() {
+            self.sleep(LOOK_PAUSE / 10)?;
         }
-        // The tool has usually ended already.
-        let _ = child.kill();
-        let code = child.wait().map_err(failed)?.code();
-        let output = fs::read_to_string(path).map_err(failed)?;
+        let code = tool.take_exit().and_then(|status| status.code());
+        let output = self.read_log("tool");
         if !(line.starts_with("status") || line.starts_with("events")) || code != Some(0) {
-            self.deployment.append_log("tools", &format!("$ quorate {line}\n{output}"))?;
+            self.append_log("tools", &format!("$ quorate {line}\n{output}"));
         }
-        slept.map(|()| (code, output))
+        Ok((code, output))
+    }
+
+    /// Starts `quorate` on the clients' host. Its output goes to the file `NAME.log`.
+    pub(super) fn spawn(&self, name: &str, words: &[String], login: &[String]) -> crate::Process {
+        let mut command = self.deployment.command(self.builds.server.as_os_str());
+        command.args(words).envs(self.passwords(login));
+        let log = self.path(&format!("{name}.log")).into();
+        self.deployment.as_client(|| crate::Process::logged(&mut command, log))
+    }
+
+    pub(super) fn append_log(&self, name: &str, text: &str) {
+        let file = File::options().create(true).append(true).open(self.path(&format!("{name}.log")));
+        file.and_then(|mut file| file.write_all(text.as_bytes())).expect("the log can be written");
+    }
+
+    /// Empty if there is no such log.
+    pub(super) fn read_log(&self, name: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.path(&format!("{name}.log"))).unwrap_or_default()).into_owned()
     }
 
     /// A server other than `host` that tools can ask, as HOST:PORT.

@@ -47,7 +47,8 @@ impl Site {
         if let Some((mistake, _)) = &commands {
             self.order(primary, mistake)?;
         }
-        self.deployment.cause_all(self.faults(manner, primary, &replicas))?;
+        let faults = self.faults(manner, primary, &replicas);
+        self.deployment.cause_all(faults);
         self.note("sleep 30");
         self.sleep(3 * NODE_TIMEOUT)?;
         self.judge_page(since)?;
@@ -55,7 +56,7 @@ impl Site {
             let text = format!("writes fail after {manner:?}, but status does not say down");
             self.violations.push(Violation { oracle: Oracle::Status, text });
         }
-        self.deployment.mend_noticed()?;
+        self.deployment.mend_noticed();
         commands.map_or(Ok(()), |(_, remedy)| self.order(primary, &remedy))
     }
 
@@ -75,7 +76,7 @@ impl Site {
             Manner::HangDisks => shard.into_iter().map(Fault::HungDisk).collect(),
             Manner::LockOutProxies => {
                 // A machine takes only one rule.
-                let lan = &self.deployment.lan;
+                let lan = self.deployment.lan();
                 let hosts = self.deployment.servers().into_iter().filter(|host| lan.machine(*host) == *host);
                 let block = |host| Fault::BlockedPort(vec![(clients, host)], self.deployment.address(host).port());
                 hosts.map(block).collect()

@@ -29,10 +29,11 @@ impl Site {
         let primaries = self.deployment.primaries();
         let victims = if rng.below(3) == 0 || primaries.is_empty() { &hosts } else { &primaries };
         let host = one_of(&mut rng, victims);
-        self.deployment.cause(&self.deployment.isolation(host))?;
+        let isolation = self.deployment.isolation(host);
+        self.deployment.cause(&isolation);
         let promise = format!("writes go on without host {host}, as status has promised");
         let served = self.wait_for(SURVIVAL_MAX, &promise, Site::probe);
-        self.deployment.mend()?;
+        self.deployment.mend();
         self.violations.extend(served.err().map(|violation| Violation { oracle: Oracle::Survival, ..violation }));
         Ok(true)
     }

@@ -58,7 +58,7 @@ impl Site {
         {
             let info = self.deployment.info(host, "INFO");
             let Some(run_id) = info.get("run_id").map(str::to_owned) else { continue };
-            let log = self.deployment.log(host);
+            let log = self.deployment[host].log();
             let failovers = promotions.iter().map(|line| log.matches(line).count()).sum();
             let logged = Counts { starts: log.matches("just started").count(), failovers };
             hosts.insert(host, Seen { run_id, leads: info.get("role") == Some("master"), logged });

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use crate::harness::Topology;
-use crate::harness::fault::Fault::{
-    self, Block, Clock, Cut, Failover, Kill, Lossy, NewSentinels, Pause, Restart, SlowDisk,
-};
+use crate::harness::fault::Fault::{self, Block, Clock, Cut, Failover, Kill, Lossy, Pause, Restart, SlowDisk};
 use crate::harness::fault::{Ends, around};
 
 #[derive(Debug, Clone, Copy)]
@@ -55,7 +53,7 @@ const fn cluster(name: &'static str, what: &'static str, faults: fn() -> Vec<Fau
     Case { topology: Topology::Cluster, ..sentinel(name, what, faults) }
 }
 
-/// The case that does not wait until the shards of a cluster have found their witnesses.
+/// The case that begins with new Sentinels, or before the shards of a cluster have found their witnesses.
 pub(super) const EARLY: &str = "early";
 /// In a cluster, the replica of the first primary. Those of the other primaries follow.
 pub(super) const REPLICA: usize = 3;
@@ -86,9 +84,7 @@ pub const SENTINEL_CASES: [Case; 15] = [
     sentinel("power-off", "the primary's host disappears, and comes back later", || vec![isolate(&[0]), Kill(0)]),
     sentinel("freeze", "SIGSTOP of the primary, SIGCONT later", || vec![Pause(0)]),
     sentinel("partition", "the primary and the clients on its host are cut off", || vec![isolate(&[0])]),
-    sentinel(EARLY, "like partition, within 3 s after the first start of all Sentinels", || {
-        vec![NewSentinels, isolate(&[0])]
-    }),
+    sentinel(EARLY, "like partition, within 3 s after the first start of all Sentinels", || vec![isolate(&[0])]),
     sentinel("partition-sentinel", "one Sentinel is cut off", || vec![isolate(&[3])]).keeps_primary(),
     sentinel("deaf-sentinels", "packets from the primary to the Sentinels are lost", || vec![Cut(from_primary(3..6))]),
     sentinel("deaf-replicas", "packets from the primary to its replicas are lost", || vec![Cut(from_primary(1..3))])

@@ -5,16 +5,17 @@
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use crate::writers::{Plan, Writers};
 use quorate_client::Reply;
 
 use super::load::Load;
-use super::suite::{PACE, await_more, lost};
+use super::suite::{PACE, lost};
 use super::table::pause_table;
+use crate::await_that;
 use crate::harness::deployment::{Deployment, Layout, Program, Topology};
 use crate::harness::fault::{Fault, around};
 use crate::harness::runs::{Score, Verdict, name, play_all, seconds};
 use crate::router::{Directory, Discovery, Limits};
+use crate::writers::{Plan, Writers};
 
 const LIMITS: Limits = Limits { connect: Duration::from_secs(1), reply: Duration::from_secs(30) };
 /// All keys have this hash tag.
@@ -99,12 +100,12 @@ fn start(trial: &Trial) -> Result<Deployment, String> {
     let deployment = Deployment::start(Layout { is_durable: true, lines, delay, ..layout })?;
     let has_voters = |host| deployment.sync_set(host) == Some((3, if trial.has_three_shards { 5 } else { 3 }));
     let is_ready = || deployment.check_shards().is_ok() && deployment.primaries().into_iter().all(has_voters);
-    deployment.await_that("each shard has its members and voters", is_ready)?;
+    await_that("each shard has its members and voters", is_ready);
     Ok(deployment)
 }
 
 /// Starts a client for the client port of each of these hosts.
-fn start_clients(deployment: &Deployment, hosts: &[usize]) -> Result<Writers, String> {
+fn start_clients(deployment: &Deployment, hosts: &[usize]) -> Writers {
     let plan = |host: &usize| {
         let gateway = Directory::new(Discovery::Pinned, vec![deployment.plain_address(*host)]);
         Plan { limits: LIMITS, pace: PACE, ..Plan::new(gateway, format!("{TAG}{host}")) }
@@ -113,7 +114,7 @@ fn start_clients(deployment: &Deployment, hosts: &[usize]) -> Result<Writers, St
 }
 
 fn owner(deployment: &Deployment) -> Result<usize, String> {
-    let has_keys = |host: &usize| matches!(deployment.ask(*host, &["EXISTS", TAG]), Some(Reply::Int(_)));
+    let has_keys = |host: &usize| matches!(deployment.call(*host, &["EXISTS", TAG]), Some(Reply::Int(_)));
     deployment.primaries().into_iter().find(has_keys).ok_or_else(|| "no primary has the clients' keys".to_owned())
 }
 
@@ -135,7 +136,7 @@ fn faults(failure: Failure, victim: usize, clients: usize) -> Vec<Fault> {
 
 /// Waits for as long as a failure lasts beyond the clients' first writes.
 fn outlast(deployment: &Deployment, failure: Failure, trial: &Trial, primary: usize) -> Result<(), String> {
-    let pids = || deployment.servers().into_iter().filter_map(|host| deployment.pid(host)).collect::<Vec<_>>();
+    let pids = || Vec::from_iter(deployment.running().map(crate::Server::pid));
     match failure {
         Failure::Busy => Load::busy().run_for(trial.load_for),
         Failure::CpuLimit => Load::limit(&pids())?.run_for(trial.load_for),
@@ -162,7 +163,7 @@ impl Trial {
     /// Plays one failure, and measures it.
     ///
     /// # Errors
-    /// The reason if this process can't create namespaces, or the deployment does not recover.
+    /// The reason if this process can't create namespaces, or a request fails.
     pub fn play(&self, failure: Failure) -> Result<Pause, String> {
         let mut deployment = start(self)?;
         let primary = owner(&deployment)?;
@@ -171,8 +172,8 @@ impl Trial {
         let faults = faults(failure, victim, deployment.client_host());
         let survivors =
             Vec::from_iter(deployment.servers().into_iter().filter(|host| *host != victim || faults.is_empty()));
-        let mut clients = start_clients(&deployment, &survivors)?;
-        await_more(&clients, &deployment, 10)?;
+        let mut clients = start_clients(&deployment, &survivors);
+        clients.await_more(10);
         if !self.idleness.is_zero() {
             // The numbers of the next clients begin again, so the present ones must not stand in for lost writes.
             clients.finish();
@@ -185,16 +186,16 @@ impl Trial {
         std::thread::sleep(self.idleness + Duration::from_millis(500 + phase));
         let before = deployment.count_in_logs(FAILOVER);
         let mut since = Instant::now();
-        deployment.cause_all(faults)?;
+        deployment.cause_all(faults);
         if !self.idleness.is_zero() {
             since = Instant::now();
-            clients = start_clients(&deployment, &survivors)?;
+            clients = start_clients(&deployment, &survivors);
         }
         outlast(&deployment, failure, self, primary)?;
-        await_more(&clients, &deployment, 10)?;
+        clients.await_more(10);
         clients.finish();
-        deployment.mend_noticed()?;
-        deployment.await_that("the deployment has recovered", || deployment.check_shards().is_ok())?;
+        deployment.mend_noticed();
+        await_that("the deployment has recovered", || deployment.check_shards().is_ok());
         Ok(Pause {
             failure,
             longest: clients.longest_wait(since),

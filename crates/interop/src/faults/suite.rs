@@ -3,19 +3,22 @@
 use std::time::{Duration, Instant};
 
 use super::cases::{Case, EARLY, REPLICA};
-use crate::writers::{Pace, Plan, Writers, overlap};
-
+use crate::await_that;
 use crate::cluster::slot;
 use crate::harness::deployment::{Deployment, Layout, Program, Role};
 use crate::harness::fault::Fault;
 use crate::router::{Directory, Discovery, Limits};
+use crate::sentinels::NAME;
 use crate::writers::ledger::{Write, outage};
+use crate::writers::{Pace, Plan, Writers, overlap};
 
 /// Connection attempts at a silent host add at most 20 ms to a measured outage.
 const LIMITS: Limits = Limits { connect: Duration::from_millis(20), reply: Duration::from_millis(200) };
 pub(super) const PACE: Pace = Pace::Pause(Duration::from_millis(5));
 /// The spare host. In a cluster's suite, it has a separate server.
 const APART: usize = 6;
+/// Maximum time until new Sentinels must be able to handle a fault.
+const SENTINELS_START_MAX: Duration = Duration::from_secs(3);
 
 /// The result of one run.
 #[derive(Debug, Clone)]
@@ -87,7 +90,7 @@ impl Kind {
         (0..count).map(key).collect()
     }
 
-    fn start(self, deployment: &Deployment) -> Result<Writers, String> {
+    fn start(self, deployment: &Deployment) -> Writers {
         let is_cluster = deployment.layout.topology.is_cluster();
         let pinned = |host| Directory::new(Discovery::Pinned, vec![deployment.address(host)]).into();
         let patient = Limits::of(Duration::from_secs(1));
@@ -98,14 +101,8 @@ impl Kind {
             Kind::Apart => (pinned(APART), LIMITS),
         };
         let plan = |key| Plan { limits, pace: PACE, ..Plan::new(directory.clone(), key) };
-        deployment.lan.within(host, || Writers::start(self.keys(is_cluster).into_iter().map(plan)))
+        deployment.within(host, || Writers::start(self.keys(is_cluster).into_iter().map(plan)))
     }
-}
-
-/// Waits until each client has this number of further writes.
-pub(super) fn await_more(clients: &Writers, deployment: &Deployment, more: usize) -> Result<(), String> {
-    clients.begin_round();
-    deployment.await_that("all clients write", || clients.have_written(more))
 }
 
 /// The writes that no primary has.
@@ -114,7 +111,7 @@ pub(super) fn lost(clients: &mut Writers, deployment: &Deployment) -> Result<Vec
     clients.lost_by(|key| {
         primaries
             .iter()
-            .filter_map(|host| deployment.ask(*host, &["SMEMBERS", key]))
+            .filter_map(|host| deployment.call(*host, &["SMEMBERS", key]))
             .find(|reply| reply.error().is_none())
     })
 }
@@ -127,17 +124,37 @@ fn start(case: &Case, is_durable: bool) -> Result<Deployment, String> {
         ..Layout::new(case.topology, Program::under_test(), case.timeout)
     })?;
     if case.is_for_cluster() {
-        deployment.nodes.insert(APART, (Role::Separate, deployment.layout.program.clone()));
-        deployment.configure(APART, APART, "")?;
-        deployment.start_and_await(APART)?;
+        deployment.nodes.insert(APART, (Role::Separate, Program::under_test()));
+        deployment.write_config(APART, APART, "");
+        deployment.start_and_await(APART);
     } else {
-        deployment.await_that("the Sentinels confirm the primary", || deployment.is_confirmed(0))?;
+        await_that("the Sentinels confirm the primary", || deployment.is_confirmed(0));
     }
     if is_durable && !(case.is_for_cluster() && case.name == EARLY) {
         let has_all = |host| deployment.sync_set(host) == Some((if case.is_for_cluster() { 2 } else { 3 }, 5));
-        deployment.await_that("all shards have five voters", || deployment.primaries().into_iter().all(has_all))?;
+        await_that("all shards have five voters", || deployment.primaries().into_iter().all(has_all));
     }
     Ok(deployment)
+}
+
+/// Replaces all Sentinels by new ones, and waits until all of these take part in elections. Without an ID, each
+/// first has to hear from all others, because it may have lost a vote.
+fn renew_sentinels(deployment: &mut Deployment) {
+    let sentinels = deployment.sentinels();
+    deployment.kill_together(&sentinels);
+    let begun = Instant::now();
+    for host in &sentinels {
+        deployment.write_config(*host, 0, "");
+    }
+    deployment.start_processes(&sentinels);
+    let can_vote = |host: &usize| {
+        deployment.say(*host, &format!("SENTINEL CKQUORUM {NAME}")).is_ok_and(|told| told.starts_with("OK 3 usable"))
+    };
+    await_that("the new Sentinels guard the primary", || {
+        sentinels.iter().all(can_vote) && deployment.check_sentinels().is_ok() && deployment.is_confirmed(0)
+    });
+    let time = begun.elapsed();
+    assert!(time <= SENTINELS_START_MAX, "new Sentinels need {time:?} to guard the primary");
 }
 
 /// For each Sentinel, or for the replica in a cluster, whether it says that the first primary was replaced.
@@ -152,34 +169,34 @@ impl Case {
     /// Plays the case and measures it. A fault that is undone later lasts for `length`.
     ///
     /// # Errors
-    /// The reason if this process can't create namespaces, or the deployment does not reach an expected state.
+    /// The reason if this process can't create namespaces, or no primary returns a client's set.
     pub fn play(&self, length: Duration, is_durable: bool) -> Result<Row, String> {
         let mut deployment = start(self, is_durable)?;
-        let [roaming, pinned, elsewhere, apart] =
+        let mut clients =
             [Kind::Roaming, Kind::Pinned, Kind::Elsewhere, Kind::Apart].map(|kind| kind.start(&deployment));
-        let mut clients = [roaming?, pinned?, elsewhere?, apart?];
-        let all_write = || clients.iter().all(|group| group.have_written(50));
-        deployment.await_that("clients write", all_write)?;
+        await_that("clients write", || clients.iter().all(|group| group.have_written(50)));
         let faults = (self.faults)();
         let struck = Instant::now();
-        let times = faults.iter().map(|fault| deployment.cause(fault)).collect::<Result<Vec<_>, _>>()?;
+        if self.name == EARLY && !self.is_for_cluster() {
+            renew_sentinels(&mut deployment);
+        }
+        let times = Vec::from_iter(faults.iter().map(|fault| deployment.cause_timed(fault)));
         let hit = times[faults.iter().position(|fault| matches!(fault, Fault::Cut(_))).unwrap_or(0)];
         let done = Instant::now();
         if self.replaces == Some(true) {
-            deployment.await_that("the primary is replaced", || !verdicts(&deployment).contains(&false))?;
+            await_that("the primary is replaced", || !verdicts(&deployment).contains(&false));
         }
         let replaced = hit.elapsed();
         while done.elapsed() < length && !deployment.damage.is_empty() {
-            if self.replaces == Some(false) && verdicts(&deployment).contains(&true) {
-                return Err(format!("the primary was replaced without need\n{}", deployment.logs()));
-            }
+            let is_needless = self.replaces == Some(false) && verdicts(&deployment).contains(&true);
+            assert!(!is_needless, "the primary was replaced without need");
             std::thread::sleep(Duration::from_millis(100));
         }
-        deployment.mend_noticed()?;
+        deployment.mend_noticed();
         let undone = Instant::now();
-        deployment.await_that("the deployment has recovered", || deployment.check_roles().is_ok())?;
+        await_that("the deployment has recovered", || deployment.check_roles().is_ok());
         let healed = undone.elapsed();
-        await_more(&clients[0], &deployment, 25)?;
+        clients[0].await_more(25);
         for group in &mut clients {
             group.finish();
         }

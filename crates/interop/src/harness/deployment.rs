@@ -1,25 +1,26 @@
-//! Starts the servers and Sentinels of a topology, each on a host of its own, and sends them requests.
+//! Founds a topology on [`Hosts`] with machines of their own: writes the configuration of each process, and sends it requests.
 //!
 //! The hosts of the servers come first, then those of the Sentinels, then spare ones, then one for clients.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use quorate_client::{Client, Reply};
 
 use super::Lan;
-use super::disk::Disk;
-use super::fault::Fault;
-use super::hardware::Hardware;
 use super::journal::quoted;
 use crate::cluster::{assemble, shares};
 use crate::router::{Directory, Discovery, Limits, text};
 use crate::sentinels::NAME;
-use crate::{Crew, Process, Shared, binary, is_redis_installed};
+use crate::{Hosts, Shared, await_result, await_that, is_redis_installed};
 
 pub(crate) const SERVER_PORT: u16 = 6379;
 const METRICS_PORT: u16 = 9121;
@@ -30,8 +31,6 @@ const NEIGHBOUR_OFFSET: u16 = 100;
 const SENTINEL_PORT: u16 = 26379;
 /// Time limits for questions to a process.
 const LIMITS: Limits = Limits::of(Duration::from_secs(5));
-/// Maximum time until new Sentinels must be able to handle a fault.
-const SENTINELS_START_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Topology {
@@ -116,7 +115,7 @@ pub(crate) enum Program {
 
 impl Program {
     pub(crate) fn under_test() -> Program {
-        Program::Quorate(binary().into())
+        Program::Quorate(crate::binary().into())
     }
 }
 
@@ -161,48 +160,39 @@ impl Layout {
     }
 }
 
+/// It derefs to its hosts, which run the processes and suffer the faults.
 pub(crate) struct Deployment {
+    hosts: Hosts,
     pub(crate) layout: Layout,
     /// The hosts that have a process, although a fault may have ended it.
     pub(crate) nodes: BTreeMap<usize, (Role, Program)>,
-    /// They end before their hosts and their files.
-    pub(super) processes: BTreeMap<usize, Process>,
-    pub(crate) lan: Lan,
-    pub(crate) hardware: Vec<Hardware>,
-    /// The thread of a CPU limit.
-    pub(super) throttle: Crew,
-    pub(super) place: tempfile::TempDir,
     pub(crate) directory: Shared<Directory>,
-    /// The faults that have to be undone.
-    pub(crate) damage: Vec<Fault>,
-    disks: BTreeMap<usize, Disk>,
 }
 
 impl Deployment {
     /// Starts all processes, and waits until they know each other.
-    ///
-    /// # Errors
-    /// The reason if the hosts can't be created, a program is missing, or the deployment does not work within 60 s.
     pub(crate) fn start(layout: Layout) -> Result<Deployment, String> {
         let mut deployment = Deployment::create(layout)?;
         for host in deployment.all() {
             // A Sentinel that starts without an ID abstains from elections for a while, because it may have lost its state.
             let id = (deployment.role(host) == Role::Sentinel).then(|| format!("sentinel myid {host:040x}\n"));
-            deployment.configure(host, 0, &id.unwrap_or_default())?;
-            deployment.start_and_await(host)?;
+            deployment.write_config(host, 0, &id.unwrap_or_default());
+            deployment.start_and_await(host);
         }
         if deployment.layout.topology == Topology::Cluster {
             let first = (deployment.address(0), SERVER_PORT + 10_000);
             let ask = |host, line: &str| deployment.say(host, line).unwrap_or_else(|why| why);
-            let wait = |what: &str, holds: &dyn Fn() -> bool| deployment.await_that(what, holds);
-            assemble(deployment.servers().len(), &shares(3), first, ask, wait)?;
+            assemble(deployment.servers().len(), &shares(3), first, ask);
         }
-        let is_ready = || deployment.check_sentinels().and_then(|()| deployment.check_roles()).is_ok();
-        deployment.await_that("the servers and Sentinels know each other", is_ready)?;
+        let check = || deployment.check_sentinels().and_then(|()| deployment.check_roles());
+        drop(await_result("the servers and Sentinels know each other", check, Result::is_ok));
         Ok(deployment)
     }
 
     /// Creates the hosts, without processes.
+    ///
+    /// # Errors
+    /// The reason if the hosts can't be created, or a program is missing.
     pub(crate) fn create(layout: Layout) -> Result<Deployment, String> {
         let topology = layout.topology;
         let roles = layout.topology.roles();
@@ -227,28 +217,33 @@ impl Deployment {
             (Topology::RedisSentinel, Role::Sentinel) => (role, Program::Other("redis-server".into())),
             _ => (role, layout.program.clone()),
         };
-        let place = tempfile::tempdir().map_err(|error| error.to_string())?;
-        lan.journal.abbreviate(place.path().display(), "$D");
         let deployment = Deployment {
+            hosts: Hosts::on_machines(lan, layout.has_names),
             nodes: roles.into_iter().map(node).enumerate().collect(),
             layout,
-            processes: BTreeMap::new(),
-            lan,
-            hardware: (0..client_host).map(|_| Hardware::create()).collect::<Result<_, _>>()?,
-            throttle: Crew::default(),
-            place,
             directory: Directory::new(topology.discovery(), Vec::new()).into(),
-            damage: Vec::new(),
-            disks: BTreeMap::new(),
         };
         deployment.tell_clients(0);
-        deployment.publish_names().map(|()| deployment)
+        deployment.publish_names();
+        Ok(deployment)
     }
 
     /// Gives a host another address. Its name leads there.
     pub(crate) fn renumber(&mut self, host: usize) -> Result<(), String> {
-        self.lan.renumber(host)?;
-        self.publish_names()
+        self.lan.as_mut().and_then(Arc::get_mut).expect("no client holds the network").renumber(host)?;
+        self.publish_names();
+        Ok(())
+    }
+
+    /// Gives the present addresses of all names to the clients, and to the file that programs see as `/etc/hosts`.
+    fn publish_names(&self) {
+        let names = BTreeMap::from_iter((0..self.len()).map(|host| (host_name(host), self.address(host).ip())));
+        // All versions have the same length, and replace each other in place. So a reader never finds the file empty.
+        let text: String = names.iter().map(|(name, ip)| format!("{ip:<20} {name}\n")).collect();
+        self.note(format!("printf '%s\\n' {} > hosts", quoted(names.iter().map(|(name, ip)| format!("{ip} {name}")))));
+        self.directory.lock().names = names;
+        let file = File::options().create(true).write(true).truncate(false).open(self.path("hosts"));
+        file.and_then(|mut file| file.write_all(text.as_bytes())).expect("the file can be written");
     }
 
     /// Gives the clients the present addresses. `primary` counts only if they can't ask for it.
@@ -280,17 +275,17 @@ impl Deployment {
 
     /// The host on which only clients run.
     pub(crate) fn client_host(&self) -> usize {
-        self.lan.size() - 1
+        self.len() - 1
     }
 
     /// Runs `work` on that host.
-    pub(crate) fn as_client<R: Send>(&self, work: impl FnOnce() -> R + Send) -> Result<R, String> {
-        self.lan.within(self.client_host(), work)
+    pub(crate) fn as_client<R: Send>(&self, work: impl FnOnce() -> R + Send) -> R {
+        self.within(self.client_host(), work)
     }
 
     pub(crate) fn address(&self, host: usize) -> SocketAddr {
         let port = if self.role(host) == Role::Sentinel { SENTINEL_PORT } else { SERVER_PORT };
-        SocketAddr::new(self.lan.address(host), port + self.port_offset(host))
+        SocketAddr::new(self.lan().address(host), port + self.port_offset(host))
     }
 
     /// The address of a server's client port.
@@ -304,7 +299,7 @@ impl Deployment {
     }
 
     fn port_offset(&self, host: usize) -> u16 {
-        if self.lan.machine(host) == host { 0 } else { NEIGHBOUR_OFFSET }
+        if self.lan().machine(host) == host { 0 } else { NEIGHBOUR_OFFSET }
     }
 
     /// How configuration files name a host.
@@ -325,18 +320,21 @@ impl Deployment {
 
     /// The directory with a process's data. Its configuration is elsewhere.
     pub(crate) fn data(&self, host: usize) -> PathBuf {
-        self.disks.get(&host).map_or_else(|| self.path().join(format!("data{host}")), Disk::path)
+        self[host].directory().to_owned()
+    }
+
+    /// The configuration file of a host's process.
+    pub(crate) fn file(&self, host: usize) -> PathBuf {
+        self.path(&format!("host{host}.conf"))
     }
 
     /// Creates the directory and the configuration of a process that joins `primary`. The file ends with `lines`.
-    pub(crate) fn configure(&mut self, host: usize, primary: usize, lines: &str) -> Result<(), String> {
-        if self.layout.has_disks && self.role(host) == Role::Server && !self.disks.contains_key(&host) {
-            self.disks.insert(host, Disk::create()?);
-            self.lan.journal.abbreviate(self.data(host).display(), &format!("$D/data{host}"));
-            self.note(format!("disk {host}"));
+    pub(crate) fn write_config(&mut self, host: usize, primary: usize, lines: &str) {
+        if self.layout.has_disks && self.role(host) == Role::Server {
+            self.add_disk(host);
         }
         self.note(format!("mkdir -p data{host}"));
-        std::fs::create_dir_all(self.data(host)).map_err(|error| error.to_string())?;
+        fs::create_dir_all(self.data(host)).expect("the directory can be created");
         let own = self.address(host);
         let directory = self.data(host);
         let layout = &self.layout;
@@ -367,7 +365,7 @@ impl Deployment {
         }
         text += lines;
         self.note(format!("cat > host{host}.conf <<END\n{text}END"));
-        std::fs::write(self.file(host), text).map_err(|error| error.to_string())
+        fs::write(self.file(host), text).expect("the file can be written");
     }
 
     /// The directives that name the other members of a topology with a witness, or with `cluster-join`, and its profile.
@@ -396,76 +394,30 @@ impl Deployment {
         }
     }
 
-    /// Starts the process of a host, which does not have to be ready then.
-    pub(crate) fn start_process(&mut self, host: usize) -> Result<(), String> {
-        match self.nodes.get(&host).cloned().ok_or("the host has no process")? {
-            (Role::Sentinel, Program::Quorate(path)) => self.launch(host, &[path.into(), "sentinel".into()], &[]),
-            (_, Program::Quorate(path)) => self.launch(host, &[path.into(), "server".into()], &[]),
-            (Role::Sentinel, Program::Other(path)) => self.launch(host, &[path.into()], &["--sentinel"]),
-            (_, Program::Other(path)) => self.launch(host, &[path.into()], &[]),
-        }
-    }
-
-    pub(crate) fn start_processes(&mut self, hosts: &[usize]) -> Result<(), String> {
-        for host in hosts {
-            self.start_process(*host)?;
-        }
-        Ok(())
-    }
-
-    pub(crate) fn start_and_await(&mut self, host: usize) -> Result<(), String> {
-        self.start_process(host)?;
-        self.await_that("a process answers", || self.ask(host, &["PING"]).is_some())
-    }
-
-    /// Replaces all Sentinels by new ones, and waits until all of these take part in elections. Without an ID, each
-    /// first has to hear from all others, because it may have lost a vote.
-    pub(super) fn renew_sentinels(&mut self) -> Result<(), String> {
-        let sentinels = self.sentinels();
-        for host in &sentinels {
-            self.kill(*host);
-        }
-        let begun = Instant::now();
-        for host in &sentinels {
-            self.configure(*host, 0, "").and_then(|()| self.start_process(*host))?;
-        }
-        let can_vote = |host: &usize| {
-            self.say(*host, &format!("SENTINEL CKQUORUM {NAME}")).is_ok_and(|told| told.starts_with("OK 3 usable"))
+    /// Gives a host the address and the command of its role, from its next start on.
+    pub(crate) fn install(&mut self, host: usize) {
+        let file = self.file(host).into();
+        let argv: Vec<OsString> = match self.nodes[&host].clone() {
+            (Role::Sentinel, Program::Quorate(path)) => vec![path.into(), "sentinel".into(), file],
+            (_, Program::Quorate(path)) => vec![path.into(), "server".into(), file],
+            (Role::Sentinel, Program::Other(path)) => vec![path.into(), file, "--sentinel".into()],
+            (_, Program::Other(path)) => vec![path.into(), file],
         };
-        let are_ready = || sentinels.iter().all(can_vote) && self.check_sentinels().is_ok() && self.is_confirmed(0);
-        self.await_that("the new Sentinels guard the primary", are_ready)?;
-        let time = begun.elapsed();
-        if time > SENTINELS_START_MAX {
-            Err(format!("new Sentinels need {time:?} to guard the primary"))
-        } else {
-            Ok(())
+        self.hosts[host].argv = argv;
+        self.hosts[host].address = self.address(host);
+    }
+
+    /// Starts processes, which don't have to be ready then.
+    pub(crate) fn start_processes(&mut self, hosts: &[usize]) {
+        for host in hosts {
+            self.install(*host);
+            self.launch(*host);
         }
     }
 
-    /// Removes what a power-off takes from a server's disk. Its process must have ended.
-    pub(super) fn lose_power(&self, host: usize) -> Result<(), String> {
-        self.note(format!("# Left out: the disk of host {host} loses what was not synced."));
-        // Without nodes.conf, a node would be a new one, which an operator has to add.
-        self.disks.get(&host).map_or_else(|| self.remove_files(host, |name| name != "nodes.conf"), Disk::lose_power)
-    }
-
-    pub(super) fn set_disk_full(&self, host: usize, is_full: bool) -> Result<(), String> {
-        let command = if is_full { "cat /dev/zero >" } else { "rm" };
-        self.note(format!("{command} data{host}/filler"));
-        self.disks.get(&host).ok_or("the server has no disk of its own")?.set_full(is_full)
-    }
-
-    /// Removes the entries of a server's directory whose names are chosen.
-    pub(crate) fn remove_files(&self, host: usize, is_chosen: impl Fn(&str) -> bool) -> Result<(), String> {
-        let data = self.data(host);
-        let entries = std::fs::read_dir(&data).map_err(|error| format!("{}: {error}", data.display()))?;
-        for entry in entries.flatten().filter(|entry| is_chosen(&entry.file_name().to_string_lossy())) {
-            let path = entry.path();
-            self.note(format!("rm -rf {}", path.display()));
-            let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
-            removed.map_err(|error| format!("{}: {error}", path.display()))?;
-        }
-        Ok(())
+    pub(crate) fn start_and_await(&mut self, host: usize) {
+        self.start_processes(&[host]);
+        await_that("a process answers", || self.call(host, &["PING"]).is_some());
     }
 
     /// Connects to a process from its own host, which no partition prevents. `None` if it does not answer.
@@ -477,10 +429,10 @@ impl Deployment {
         let directory = self.directory.get();
         let address = self.address(host);
         let connect = if self.role(host) == Role::Sentinel { Directory::connect_sentinel } else { Directory::connect };
-        self.lan.within(host, || work(&mut connect(&directory, address, LIMITS)?)).ok()?.ok()
+        self.within(host, || work(&mut connect(&directory, address, LIMITS)?)).ok()
     }
 
-    pub(crate) fn ask(&self, host: usize, words: &[&str]) -> Option<Reply> {
+    pub(crate) fn call(&self, host: usize, words: &[&str]) -> Option<Reply> {
         self.with_client(host, |client| client.call(words))
     }
 
@@ -490,7 +442,7 @@ impl Deployment {
     }
 
     pub(crate) fn say_words(&self, host: usize, words: &[&str]) -> Result<String, String> {
-        let reply = self.ask(host, words).ok_or_else(|| format!("host {host} does not answer"))?;
+        let reply = self.call(host, words).ok_or_else(|| format!("host {host} does not answer"))?;
         match reply.error() {
             Some(error) => Err(format!("host {host} answers {} with {error}", words.join(" "))),
             None => Ok(text(reply).unwrap_or_default()),
@@ -513,6 +465,20 @@ impl Deployment {
     }
 }
 
-pub(super) fn host_name(host: usize) -> String {
+impl Deref for Deployment {
+    type Target = Hosts;
+
+    fn deref(&self) -> &Hosts {
+        &self.hosts
+    }
+}
+
+impl DerefMut for Deployment {
+    fn deref_mut(&mut self) -> &mut Hosts {
+        &mut self.hosts
+    }
+}
+
+fn host_name(host: usize) -> String {
     format!("n{host}.test")
 }

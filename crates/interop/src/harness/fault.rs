@@ -1,15 +1,14 @@
 //! Lists all faults that can hit a deployment, and causes and undoes each.
 //!
-//! The faults of processes and cables can hit [`Hosts`]. Those of disks and clocks need a `Deployment`.
+//! The faults of cables need hosts in namespaces. Those of disks and clocks need the machines of `machines.rs`.
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_stdx::Rng;
-use rustix::process::Signal;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use super::deployment::Deployment;
-use super::hardware::{HUNG_SYNC, Hardware};
-use crate::Hosts;
+use super::hardware::HUNG_SYNC;
+use crate::{Hosts, await_that};
 
 /// Pairs of a sending and a receiving host.
 pub type Ends = Vec<(usize, usize)>;
@@ -21,7 +20,7 @@ pub enum Fault {
     Kill(usize),
     /// kill -9, and a start at once.
     Restart(usize),
-    /// SIGTERM, and a start at once. Only [`Hosts`] can have this and the next three.
+    /// SIGTERM, and a start at once.
     CleanRestart(usize),
     /// Like [`Fault::Kill`], and the host gets an empty directory.
     LostDirectory(usize),
@@ -55,13 +54,20 @@ pub enum Fault {
     Clock(usize, i64),
     /// CLUSTER FAILOVER at this replica.
     Failover(usize),
-    /// New Sentinels without state replace all others.
-    NewSentinels,
 }
 
 impl Hosts {
     /// Causes a fault until [`Hosts::heal`].
     pub fn cause(&mut self, fault: &Fault) {
+        self.cause_timed(fault);
+    }
+
+    /// The same, and returns the time at which the fault took effect.
+    pub(crate) fn cause_timed(&mut self, fault: &Fault) -> Instant {
+        if !matches!(fault, Fault::Restart(_) | Fault::CleanRestart(_) | Fault::Clock(..) | Fault::Failover(_)) {
+            self.damage.push(fault.clone());
+        }
+        let begun = Instant::now();
         match *fault {
             Fault::Kill(host) => self.kill(host),
             Fault::Restart(host) => self.start(host),
@@ -75,18 +81,58 @@ impl Hosts {
                 self.lose_directory(host);
                 self.lose_address(host);
             }
+            Fault::PowerOff(ref hosts) => {
+                self.switch_off(hosts);
+                for host in hosts {
+                    self.lose_power(*host);
+                }
+            }
             Fault::Pause(host) => self.signal(host, "STOP"),
-            _ => _ = self.lan().cause(fault).unwrap_or_else(|why| panic!("{why}")),
+            Fault::Block(host) => drop(self.within(host, || self[host].begin("DEBUG SLEEP 5"))),
+            Fault::HungDisk(host) => self.delay_syncs(host, HUNG_SYNC),
+            Fault::SlowDisk(host, delay) => self.delay_syncs(host, delay),
+            Fault::Throttle(host) => self.throttle(host),
+            Fault::FullDisk(host) => self.set_disk_full(host, true),
+            Fault::Clock(host, seconds) => self.jump(host, seconds),
+            Fault::Failover(host) => self.within(host, || self[host].order("CLUSTER FAILOVER")),
+            _ => return self.lan().cause(fault),
+        }
+        begun
+    }
+
+    pub(crate) fn cause_all(&mut self, faults: impl IntoIterator<Item = Fault>) {
+        for fault in faults {
+            self.cause(&fault);
         }
     }
 
     pub fn heal(&mut self, fault: &Fault) {
         use Fault::{Kill, LostDirectory, NewAddress, Replacement};
+        self.damage.retain(|other| other != fault);
         match *fault {
             Kill(host) | LostDirectory(host) | NewAddress(host) | Replacement(host) => self.start(host),
-            Fault::Restart(_) | Fault::CleanRestart(_) => {}
+            Fault::Restart(_) | Fault::CleanRestart(_) | Fault::Block(_) | Fault::Clock(..) | Fault::Failover(_) => {}
+            Fault::PowerOff(ref hosts) => {
+                self.reconnect(hosts);
+                self.start_all(hosts.iter().copied());
+            }
             Fault::Pause(host) => self.signal(host, "CONT"),
-            _ => _ = self.lan().heal(fault).unwrap_or_else(|why| panic!("{why}")),
+            Fault::Throttle(host) => {
+                self.note("kill $throttle");
+                self.throttle.finish();
+                self.signal(host, "CONT");
+            }
+            Fault::FullDisk(host) => self.set_disk_full(host, false),
+            Fault::SlowDisk(host, _) | Fault::HungDisk(host) => self.delay_syncs(host, Duration::ZERO),
+            _ => self.lan().heal(fault),
+        }
+    }
+
+    /// Heals all faults, the cuts first.
+    pub(crate) fn mend(&mut self) {
+        self.damage.sort_by_key(|fault| !matches!(fault, Fault::Cut(_)));
+        for fault in std::mem::take(&mut self.damage) {
+            self.heal(&fault);
         }
     }
 
@@ -118,138 +164,63 @@ impl Hosts {
             _ => panic!("QUORATE_FAULT_KINDS has the unknown kind {kind}"),
         }
     }
-}
-
-impl Deployment {
-    /// Causes a fault until [`Deployment::mend`]. Returns the time at which the fault took effect.
-    pub(crate) fn cause(&mut self, fault: &Fault) -> Result<Instant, String> {
-        if !matches!(fault, Fault::Restart(_) | Fault::Clock(..) | Fault::Failover(_) | Fault::NewSentinels) {
-            self.damage.push(fault.clone());
-        }
-        let begun = Instant::now();
-        match fault {
-            Fault::Kill(host) => self.kill(*host),
-            Fault::Restart(host) => {
-                self.kill(*host);
-                self.start_and_await(*host)?;
-            }
-            Fault::PowerOff(hosts) => {
-                self.switch_off(hosts)?;
-                for host in hosts {
-                    self.lose_power(*host)?;
-                }
-            }
-            Fault::Pause(host) => self.signal(*host, Signal::STOP)?,
-            Fault::Block(host) => {
-                let sent = self.with_client(*host, |client| {
-                    client.push(&["DEBUG", "SLEEP", "5"]);
-                    client.flush()
-                });
-                sent.ok_or("the server takes no command")?;
-            }
-            Fault::HungDisk(host) => self.delay_syncs(*host, HUNG_SYNC),
-            Fault::SlowDisk(host, delay) => self.delay_syncs(*host, *delay),
-            Fault::Throttle(host) => self.throttle(*host)?,
-            Fault::FullDisk(host) => self.set_disk_full(*host, true)?,
-            Fault::Clock(host, seconds) => jump(self, *host, *seconds)?,
-            Fault::Failover(host) => self.order(*host, "CLUSTER FAILOVER")?,
-            Fault::NewSentinels => self.renew_sentinels()?,
-            _ => return self.lan.cause(fault),
-        }
-        Ok(begun)
-    }
-
-    pub(crate) fn cause_all(&mut self, faults: impl IntoIterator<Item = Fault>) -> Result<(), String> {
-        for fault in faults {
-            self.cause(&fault)?;
-        }
-        Ok(())
-    }
-
-    /// Ends all faults, the cuts first. Processes that start again don't have to be ready then.
-    pub(crate) fn mend(&mut self) -> Result<(), String> {
-        self.damage.sort_by_key(|fault| !matches!(fault, Fault::Cut(_)));
-        for fault in &std::mem::take(&mut self.damage) {
-            match fault {
-                Fault::Kill(host) => self.start_process(*host)?,
-                Fault::PowerOff(hosts) => self.reconnect(hosts).and_then(|()| self.start_processes(hosts))?,
-                Fault::Pause(host) => self.signal(*host, Signal::CONT)?,
-                Fault::Block(_) => {}
-                Fault::Throttle(host) => self.end_throttle(*host)?,
-                Fault::FullDisk(host) => self.set_disk_full(*host, false)?,
-                Fault::SlowDisk(host, _) | Fault::HungDisk(host) => self.delay_syncs(*host, Duration::ZERO),
-                _ => _ = self.lan.heal(fault)?,
-            }
-        }
-        Ok(())
-    }
-
-    /// Like [`Deployment::mend`], for servers that must have met their slow or hung disks. Otherwise nothing was tested.
-    pub(crate) fn mend_noticed(&mut self) -> Result<(), String> {
-        let unused = self.hardware.iter().position(Hardware::has_unused_delay);
-        unused.map_or_else(|| self.mend(), |host| Err(format!("host {host} has not used its slow disk")))
-    }
-
-    fn delay_syncs(&self, host: usize, delay: Duration) {
-        self.note(format!("# Left out: each fsync of host {host} takes {delay:?} longer."));
-        self.hardware[host].delay(delay);
-    }
-
-    /// Ends the processes of these hosts, which boot before their next start.
-    fn switch_off(&mut self, hosts: &[usize]) -> Result<(), String> {
-        // The cables go one by one. Meanwhile a primary could go on without its replica, and have the only copy.
-        for host in hosts.iter().filter(|host| self.pid(**host).is_some()) {
-            self.signal(*host, Signal::STOP)?;
-        }
-        // They are cut before the kill, so that no peer sees how the connections close.
-        self.lan.cut(&cables(hosts, self.client_host()))?;
-        for host in hosts {
-            self.kill(*host);
-            self.hardware[*host].boot();
-        }
-        Ok(())
-    }
-
-    /// Lets hosts vanish with their disks. [`Deployment::mend`] does not undo this.
-    pub(crate) fn destroy(&mut self, hosts: &[usize]) -> Result<(), String> {
-        self.switch_off(hosts)?;
-        for host in hosts {
-            self.remove_files(*host, |_| true)?;
-            self.damage.retain(|fault| *fault != Fault::FullDisk(*host));
-        }
-        Ok(())
-    }
-
-    /// Mends the cables of hosts that were destroyed or switched off.
-    pub(crate) fn reconnect(&self, hosts: &[usize]) -> Result<(), String> {
-        self.lan.mend(&cables(hosts, self.client_host())).map(drop)
-    }
 
     /// The fault that cuts a host off from all others, and from its clients.
     pub(crate) fn isolation(&self, host: usize) -> Fault {
-        Fault::Cut(around(&[host], self.client_host()))
+        Fault::Cut(around(&[host], self.len() - 1))
     }
 
-    /// Kills processes at the same moment. Otherwise a primary could go on alone while the others are killed.
-    pub(crate) fn kill_together(&mut self, hosts: &[usize]) -> Result<(), String> {
+    /// Lets hosts vanish with their disks. `mend` does not undo this.
+    pub(crate) fn destroy(&mut self, hosts: &[usize]) {
+        self.switch_off(hosts);
         for host in hosts {
-            self.signal(*host, Signal::STOP)?;
+            self.remove_files(*host, |_| true);
+            self.damage.retain(|fault| *fault != Fault::FullDisk(*host));
         }
-        for host in hosts {
-            self.kill(*host);
-        }
-        Ok(())
     }
-}
 
-/// Sets the wall clock of a host, and checks that its server sees that.
-fn jump(deployment: &Deployment, host: usize, seconds: i64) -> Result<(), String> {
-    deployment.hardware[host].set_clock(seconds);
-    deployment.await_that("a server reads its new clock", || {
-        let expected = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64 + seconds;
-        let read = deployment.info(host, "INFO server").number("server_time_usec");
-        deployment.sentinels().contains(&host) || read.is_some_and(|read| (read / 1_000_000 - expected).abs() <= 1)
-    })
+    /// Ends the processes of these hosts, which boot before their next start.
+    fn switch_off(&mut self, hosts: &[usize]) {
+        // The cables go one by one. Meanwhile a primary could go on without its replica, and have the only copy.
+        self.signal_all(&Vec::from_iter(hosts.iter().copied().filter(|host| self[*host].is_started())), "STOP");
+        // They are cut before the kill, so that no peer sees how the connections close.
+        self.lan().cause(&Fault::Cut(cables(hosts, self.len() - 1)));
+        for host in hosts {
+            self.reboot(*host);
+        }
+    }
+
+    /// Mends the cables of hosts that were destroyed or switched off.
+    pub(crate) fn reconnect(&self, hosts: &[usize]) {
+        self.lan().heal(&Fault::Cut(cables(hosts, self.len() - 1)));
+    }
+
+    fn throttle(&mut self, host: usize) {
+        let pid = Pid::from_raw(self[host].pid().cast_signed()).expect("a child has an ID");
+        // The thread may outlive the process, whose ID is then free again.
+        let process = pidfd_open(pid, PidfdFlags::empty()).expect("it is our child");
+        let turn = format!("signal STOP {host}; sleep 0.08; signal CONT {host}; sleep 0.02");
+        self.note(format!("while :; do {turn}; done & throttle=$!"));
+        let mut runs = true;
+        self.throttle.repeat(move |traffic| {
+            runs = !runs;
+            if pidfd_send_signal(&process, if runs { Signal::CONT } else { Signal::STOP }).is_err() {
+                traffic.end();
+            }
+            Duration::from_millis(if runs { 20 } else { 80 })
+        });
+    }
+
+    /// Sets the wall clock of a host, and checks that its server sees that.
+    fn jump(&self, host: usize, seconds: i64) {
+        self.set_clock(host, seconds);
+        await_that("a server reads its new clock", || {
+            let expected = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64 + seconds;
+            let info = self.within(host, || self[host].try_ask("INFO server"));
+            let read = crate::field(&info, "server_time_usec").parse::<i64>();
+            info.contains("_mode:sentinel") || read.is_ok_and(|read| (read / 1_000_000 - expected).abs() <= 1)
+        });
+    }
 }
 
 /// Both directions of every cable between these hosts and the others, of which `clients` is the last. The cable to the

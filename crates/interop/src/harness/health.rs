@@ -12,7 +12,7 @@ pub(crate) struct Info(String);
 
 impl Info {
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.0.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
+        quorate_stdx::info::field(&self.0, name)
     }
 
     pub(crate) fn number(&self, name: &str) -> Option<i64> {
@@ -49,7 +49,7 @@ impl Deployment {
 
     /// The fields of a Sentinel's reply to SENTINEL MASTER; empty if there was none.
     pub(crate) fn view_of(&self, sentinel: usize) -> Info {
-        let fields = self.ask(sentinel, &["SENTINEL", "MASTER", NAME]).map(texts).unwrap_or_default();
+        let fields = self.call(sentinel, &["SENTINEL", "MASTER", NAME]).map(texts).unwrap_or_default();
         Info(fields.chunks(2).map(|pair| pair.join(":") + "\n").collect())
     }
 
@@ -60,7 +60,7 @@ impl Deployment {
 
     /// The server that a Sentinel names as the primary.
     pub(crate) fn named_by(&self, sentinel: usize) -> Option<usize> {
-        let reply = self.ask(sentinel, &["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME])?;
+        let reply = self.call(sentinel, &["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME])?;
         let address = self.directory.lock().named_primary(reply)?;
         self.servers().into_iter().find(|server| self.address(*server) == address)
     }
@@ -81,7 +81,7 @@ impl Deployment {
 
     /// The number of members and of voters in the sync set of a primary.
     pub(crate) fn sync_set(&self, host: usize) -> Option<(usize, usize)> {
-        let info = self.ask(host, &["SYNCSET", "INFO"])?;
+        let info = self.call(host, &["SYNCSET", "INFO"])?;
         Some((info.field("sync-set")?.items().len(), info.field("voters")?.items().len()))
     }
 

@@ -73,8 +73,7 @@ impl Lan {
             lan.configure(host, &lines)?;
         }
         // Find out now whether cables can be cut, not in the middle of a measurement.
-        lan.cut(&[(0, 1)])?;
-        lan.mend(&[(0, 1)])?;
+        lan.journal.run(&["tc", "-n", &lan.names[0], "-batch", "-"], &(cut(&end(0, 1)) + &mend(&end(0, 1))))?;
         Ok(lan)
     }
 
@@ -167,28 +166,11 @@ impl Lan {
         self.journal.run(&["ip", "-n", &self.names[host], "-batch", "-"], lines)
     }
 
-    /// Drops all packets that the first host of each pair sends to the second. The hosts are changed one by one.
-    /// The returned time is that of the first change.
-    ///
-    /// # Errors
-    /// The reason if a cable can't be cut.
-    pub fn cut(&self, ends: &[(usize, usize)]) -> Result<Instant, String> {
-        self.at_each(ends, |end| format!("qdisc replace dev {end} root blackhole\n"))
-    }
-
-    /// Undoes [`Lan::cut`].
-    ///
-    /// # Errors
-    /// The reason if a cable can't be mended.
-    pub fn mend(&self, ends: &[(usize, usize)]) -> Result<Instant, String> {
-        self.at_each(ends, |end| format!("qdisc del dev {end} root\n"))
-    }
-
-    /// Causes a fault of cables. Returns the time as [`Lan::cut`] does.
+    /// Causes a fault of cables. The hosts are changed one by one, and the returned time is that of the first change.
     ///
     /// The filters are BPF programs, which return 2 to drop a packet, and -1 to let it pass. The receiver drops the packets of a
     /// port, so the sender's kernel notices nothing.
-    pub(crate) fn cause(&self, fault: &Fault) -> Result<Instant, String> {
+    pub(super) fn cause(&self, fault: &Fault) -> Instant {
         // The places of the protocol and of the receiver's port in an Ethernet frame.
         let (family, protocol_at, port_at) =
             if self.addresses[0].is_ipv4() { ("ip", 23, 36) } else { ("ipv6", 20, 56) };
@@ -199,7 +181,7 @@ impl Lan {
             })
         };
         match fault {
-            Fault::Cut(ends) => self.cut(ends),
+            Fault::Cut(ends) => self.at_each(ends, cut),
             Fault::Lossy(ends, percent) => {
                 // A packet passes if a random number is above the limit.
                 let limit = u64::from(u32::MAX) * u64::from(*percent) / 100;
@@ -215,22 +197,22 @@ impl Lan {
                 let match_ports = format!("40 0 0 {},21 2 0 {port},40 0 0 {port_at},21 0 1 {port}", port_at - 2);
                 filter(&reversed(ends), &ingress, format!("8,{skip_small},{match_ports},6 0 0 2,6 0 0 4294967295"))
             }
-            _ => Err(format!("{fault:?} is no fault of cables")),
+            _ => panic!("{fault:?} is no fault of cables"),
         }
     }
 
     /// Undoes [`Lan::cause`].
-    pub(crate) fn heal(&self, fault: &Fault) -> Result<Instant, String> {
+    pub(super) fn heal(&self, fault: &Fault) {
         let unfilter = |ends: &[_]| self.at_each(ends, |end| format!("qdisc del dev {end} clsact\n"));
         match fault {
-            Fault::Cut(ends) => self.mend(ends),
+            Fault::Cut(ends) => self.at_each(ends, mend),
             Fault::Lossy(ends, _) => unfilter(ends),
             Fault::BlockedPort(ends, _) | Fault::SmallPackets(ends, _) => unfilter(&reversed(ends)),
-            _ => Err(format!("{fault:?} is no fault of cables")),
-        }
+            _ => panic!("{fault:?} is no fault of cables"),
+        };
     }
 
-    fn at_each(&self, ends: &[(usize, usize)], line: impl Fn(&str) -> String) -> Result<Instant, String> {
+    fn at_each(&self, ends: &[(usize, usize)], line: impl Fn(&str) -> String) -> Instant {
         let ends = ends.iter().map(|(from, to)| (self.machines[*from], self.machines[*to]));
         // Hosts may share a cable. The order must stay, because callers cut the clients off first.
         let mut seen = std::collections::BTreeSet::new();
@@ -240,11 +222,11 @@ impl Lan {
             let own = ends.iter().filter(|(from, _)| *from == host);
             let lines: String = own.map(|(from, to)| line(&end(*from, *to))).collect();
             if !lines.is_empty() {
-                self.journal.run(&["tc", "-n", name, "-batch", "-"], &lines)?;
+                self.journal.run(&["tc", "-n", name, "-batch", "-"], &lines).unwrap_or_else(|why| panic!("{why}"));
                 first.get_or_insert_with(Instant::now);
             }
         }
-        Ok(first.unwrap_or_else(Instant::now))
+        first.unwrap_or_else(Instant::now)
     }
 
     /// Runs `work` in a thread on a host. The sockets, threads and processes that it creates belong to that host.
@@ -287,6 +269,15 @@ fn remove_stale_namespaces() {
             let _ = run(&["ip", "netns", "del", &name], "");
         }
     }
+}
+
+/// The command of `tc` that drops all packets which are sent into the end of a cable.
+fn cut(end: &str) -> String {
+    format!("qdisc replace dev {end} root blackhole\n")
+}
+
+fn mend(end: &str) -> String {
+    format!("qdisc del dev {end} root\n")
 }
 
 fn reversed(ends: &[(usize, usize)]) -> Vec<(usize, usize)> {

@@ -1,5 +1,6 @@
 //! Plays the runs of a profile, and reports on them. Most of a run is waiting, so a small machine has room for several at once.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -39,7 +40,8 @@ pub(crate) fn play_all<T: Send, R: Send>(
     play: impl Fn(T) -> Result<Verdict<R>, String> + Sync,
 ) -> (Vec<R>, Score) {
     let results = in_parallel(jobs, runs.into_iter().collect(), |(label, run)| {
-        let verdict = play(run).inspect_err(|why| println!("{label}: FAILED {why}"));
+        let played = catch_unwind(AssertUnwindSafe(|| play(run))).unwrap_or_else(|_| Err("with a panic".to_owned()));
+        let verdict = played.inspect_err(|why| println!("{label}: FAILED {why}"));
         verdict.inspect(|verdict| println!("{label}: {}", verdict.text)).ok()
     });
     let all = results.len();
@@ -83,6 +85,15 @@ mod tests {
     use std::sync::Barrier;
 
     use super::*;
+
+    #[test]
+    fn a_run_that_panics_fails_alone() {
+        let (results, score) = play_all(1, [1, 2, 3].map(|run| (run.to_string(), run)), |run| {
+            assert_ne!(run, 2);
+            Ok(Verdict { is_good: true, text: String::new(), result: run })
+        });
+        assert_eq!((results, score.good, score.all), (vec![1, 3], 2, 3));
+    }
 
     #[test]
     fn items_run_at_once_and_keep_their_order() {

@@ -34,6 +34,7 @@ impl Hosts {
             }
             Origin::Given if self.running().any(|server| server.info("cluster_enabled") == "1") => self.check_cluster(),
             Origin::Given => self.check_replicas(),
+            Origin::Machines(_) => panic!("only their Deployment has the login of these hosts"),
         }
     }
 

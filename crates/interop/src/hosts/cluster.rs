@@ -58,12 +58,7 @@ impl Hosts {
     /// further node at `index` follows the one at `index % N`.
     pub fn join(nodes: Vec<Server>, slots: &[impl AsRef<str>]) -> Hosts {
         let first = (nodes[0].address(), nodes[0].bus_port());
-        let wait = |what: &str, holds: &dyn Fn() -> bool| {
-            await_that(what, holds);
-            Ok(())
-        };
-        let formed = assemble(nodes.len(), slots, first, |index, line| nodes[index].ask(line), wait);
-        formed.unwrap_or_else(|why| panic!("{why}"));
+        assemble(nodes.len(), slots, first, |index, line| nodes[index].ask(line));
         Hosts::of(nodes)
     }
 
@@ -97,37 +92,33 @@ impl Hosts {
     }
 }
 
-/// Like [`Hosts::join`], for `count` nodes that run anywhere. `ask` sends a line to a node, and `wait` waits for a condition.
-/// `first` has the address and the bus port of node 0.
+/// Like [`Hosts::join`], for `count` nodes that run anywhere. `ask` sends a line to a node. `first` has the address and the bus port
+/// of node 0.
 pub(crate) fn assemble(
     count: usize,
     slots: &[impl AsRef<str>],
     (first, bus): (SocketAddr, u16),
     ask: impl Fn(usize, &str) -> String,
-    wait: impl Fn(&str, &dyn Fn() -> bool) -> Result<(), String>,
-) -> Result<(), String> {
-    let order = |index, line: String| match ask(index, &line) {
-        said if said == "OK" => Ok(()),
-        said => Err(format!("{line}: {said}")),
-    };
+) {
+    let order = |index, line: String| assert_eq!(ask(index, &line), "OK", "{line}");
     for index in 0..count {
-        order(index, format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1))?;
+        order(index, format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1));
         if let Some(slots) = slots.get(index) {
-            order(index, format!("CLUSTER ADDSLOTSRANGE {}", slots.as_ref()))?;
+            order(index, format!("CLUSTER ADDSLOTSRANGE {}", slots.as_ref()));
         }
         if index > 0 {
-            order(index, format!("CLUSTER MEET {} {} {bus}", first.ip(), first.port()))?;
+            order(index, format!("CLUSTER MEET {} {} {bus}", first.ip(), first.port()));
         }
     }
     let knows_all = |nodes: String| nodes.lines().count() == count && !nodes.contains("handshake");
-    wait("all nodes know each other", &|| (0..count).all(|index| knows_all(ask(index, "CLUSTER NODES"))))?;
+    await_that("all nodes know each other", || (0..count).all(|index| knows_all(ask(index, "CLUSTER NODES"))));
     for replica in slots.len()..count {
-        order(replica, format!("CLUSTER REPLICATE {}", ask(replica % slots.len(), "CLUSTER MYID")))?;
+        order(replica, format!("CLUSTER REPLICATE {}", ask(replica % slots.len(), "CLUSTER MYID")));
     }
-    wait("the cluster works, and its replicas follow", &|| {
+    await_that("the cluster works, and its replicas follow", || {
         (0..count).all(|index| ask(index, "CLUSTER INFO").contains("cluster_state:ok"))
             && (slots.len()..count).all(|index| ask(index, "INFO replication").contains("master_link_status:up"))
-    })
+    });
 }
 
 /// The reply of the first node that neither redirects a request nor reports the cluster as down; empty if there is none.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::{Hosts, Origin};
 use crate::{Make, Server, await_data, free_port, localhost};
 
-pub(super) struct Seeds {
+pub(crate) struct Seeds {
     /// The options of every node, without its ports.
     options: String,
     /// The arguments of `cluster-join`.

@@ -8,7 +8,7 @@ use super::{Hosts, Origin};
 use crate::{Ran, crash, free_port, quorate};
 
 /// It ends the trial when it is dropped.
-pub(super) struct Trial {
+pub(crate) struct Trial {
     place: PathBuf,
     first_port: u16,
     /// Keeps other tests off all ports of the trial.

@@ -10,6 +10,8 @@ use quorate_stdx::Rng;
 use super::operator::Operator;
 use super::workload::name_of;
 use crate::cluster::slot;
+use crate::crash::show_log;
+use crate::deadline::{MISSED_DEADLINE, comes_true};
 use crate::drawing::{one_of, take_one};
 use crate::harness::Topology;
 use crate::harness::deployment::{Deployment, Program};
@@ -52,7 +54,7 @@ pub(super) fn await_whole(deployment: &Deployment) -> Result<(), String> {
     let accepts = |host| deployment.say(host, "SET test works").is_ok();
     let takes_writes = || deployment.layout.topology.is_cluster() || deployment.primaries().into_iter().all(accepts);
     let mut since = None;
-    deployment.await_that("one server leads all others and takes writes", || {
+    let is_whole = comes_true(|| {
         // The questions must not take the processor from the servers.
         std::thread::sleep(Duration::from_millis(100));
         if deployment.check_shards().is_err() || !takes_writes() {
@@ -60,7 +62,14 @@ pub(super) fn await_whole(deployment: &Deployment) -> Result<(), String> {
             return false;
         }
         since.get_or_insert_with(Instant::now).elapsed() >= WHOLE_MIN
-    })
+    });
+    if is_whole {
+        return Ok(());
+    }
+    for server in deployment.iter() {
+        show_log(&server.address().to_string(), &server.log());
+    }
+    Err(format!("{MISSED_DEADLINE}no server leads all others and takes writes: {:?}", deployment.check_shards()))
 }
 
 pub(super) struct Nemesis<'a> {
@@ -73,7 +82,7 @@ impl Nemesis<'_> {
     /// Causes faults for this time, and at least one of each kind. `played` gets a line about each, with the seconds since the start.
     ///
     /// # Errors
-    /// The reason if a fault can't be caused, or the deployment does not recover within 60 s.
+    /// The reason if the deployment does not recover within 60 s.
     pub(super) fn play(&mut self, kinds: &[Kind], length: Duration, played: &mut Vec<String>) -> Result<(), String> {
         let begun = Instant::now();
         let mut next = Vec::new();
@@ -88,22 +97,22 @@ impl Nemesis<'_> {
             // The first fault hits a primary, so that even a short run has a failover.
             let target = if played.is_empty() || self.rng.below(2) == 0 { self.deployment.primaries() } else { vec![] };
             let seconds = begun.elapsed().as_secs_f64();
-            let mut what = self.cause(kind, &target)?;
+            let mut what = self.cause(kind, &target);
             let may_join = matches!(kind, Kind::Pause | Kind::Failover | Kind::Clock | Kind::Migration);
             if may_join && kinds.contains(&Kind::Partition) && self.rng.below(3) == 0 {
-                what += &format!(", and {}", self.cause(Kind::Partition, &target)?);
+                what += &format!(", and {}", self.cause(Kind::Partition, &target));
             }
             let lasts = longest.mul_f64((25 + self.rng.below(75)) as f64 / 100.0);
             played.push(format!("{seconds:.1} s: {what}, for {:.1} s", lasts.as_secs_f64()));
             std::thread::sleep(lasts);
-            self.deployment.mend()?;
+            self.deployment.mend();
             await_whole(self.deployment)?;
         }
         Ok(())
     }
 
     /// Causes a fault at one of the hosts in `target`, or anywhere if there is none. Returns its description.
-    fn cause(&mut self, kind: Kind, target: &[usize]) -> Result<String, String> {
+    fn cause(&mut self, kind: Kind, target: &[usize]) -> String {
         let layout = &self.deployment.layout;
         let rng = &mut self.rng;
         let has_our_sentinels =
@@ -120,8 +129,8 @@ impl Nemesis<'_> {
             (format!("{} of host {host}", name(kind)), fault(host))
         };
         let (what, fault) = match kind {
-            Kind::Failover => return Ok(self.fail_over()),
-            Kind::Migration => return Ok(self.migrate()),
+            Kind::Failover => return self.fail_over(),
+            Kind::Migration => return self.migrate(),
             Kind::Kill => at_one_host(Fault::Kill),
             Kind::Pause => at_one_host(Fault::Pause),
             Kind::PowerOff => at_one_host(|host| Fault::PowerOff(vec![host])),
@@ -133,8 +142,8 @@ impl Nemesis<'_> {
                 (format!("clock of host {host} at {seconds:+} s"), Fault::Clock(host, seconds))
             }
         };
-        self.deployment.cause(&fault)?;
-        Ok(what)
+        self.deployment.cause(&fault);
+        what
     }
 
     /// Moves the slot of each hash tag to another primary. Only its owner accepts the order, and not with itself as the target.
@@ -160,7 +169,7 @@ impl Nemesis<'_> {
             return "promotion of another server".to_owned();
         }
         if self.deployment.layout.topology.discovery() == Discovery::Sentinels {
-            let _ = self.deployment.ask(self.deployment.sentinels()[0], &["SENTINEL", "FAILOVER", NAME]);
+            let _ = self.deployment.call(self.deployment.sentinels()[0], &["SENTINEL", "FAILOVER", NAME]);
             return "SENTINEL FAILOVER".to_owned();
         }
         let replicas = self.deployment.replicas();

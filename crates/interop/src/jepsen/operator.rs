@@ -30,7 +30,7 @@ pub(super) struct Operator {
 
 impl Operator {
     /// Starts an operator on the clients' host. It keeps the address of the primary in their directory.
-    pub(super) fn start(deployment: &Deployment, seed: u64) -> Result<Operator, String> {
+    pub(super) fn start(deployment: &Deployment, seed: u64) -> Operator {
         let mut operator = Operator { replaces: Shared::default(), crew: Crew::default() };
         let servers = deployment.servers();
         let directory = deployment.directory.clone();
@@ -62,8 +62,8 @@ impl Operator {
             }
             LOOK_PAUSE
         };
-        deployment.as_client(|| operator.crew.repeat(look))?;
-        Ok(operator)
+        deployment.as_client(|| operator.crew.repeat(look));
+        operator
     }
 
     /// Orders another primary, although the present one may work.

@@ -166,7 +166,7 @@ impl Clients {
         Player { client, links, begun: self.begun, last: 0, history: self.history.clone(), audits: self.audits.clone() }
     }
 
-    pub(super) fn start(deployment: &Deployment, options: &Options, seed: u64) -> Result<Clients, String> {
+    pub(super) fn start(deployment: &Deployment, options: &Options, seed: u64) -> Clients {
         let hosts = deployment.servers().into_iter().chain([deployment.client_host(); ELSEWHERE]);
         let longest_pause = 2_000_000 * hosts.clone().count() as u64 / options.rate;
         let spans = options.spans;
@@ -181,9 +181,9 @@ impl Clients {
                 player.take_turn(&lists, spans, &mut rng);
                 Duration::from_micros(rng.below(longest_pause))
             };
-            deployment.lan.within(host, || clients.crew.repeat(turn))?;
+            deployment.within(host, || clients.crew.repeat(turn));
         }
-        Ok(clients)
+        clients
     }
 
     /// Stops the clients, and reads every list once more. Returns the history, the audits, and an error if a list can't be read.
@@ -192,7 +192,7 @@ impl Clients {
         self.crew.finish();
         let keys = self.lists.keys();
         let read = deployment.as_client(|| reader.read_all(keys));
-        (std::mem::take(&mut self.history.lock()), self.audits.get(), read.and_then(|read| read))
+        (std::mem::take(&mut self.history.lock()), self.audits.get(), read)
     }
 }
 

@@ -53,9 +53,11 @@ impl Site {
         let failed = |error: std::io::Error| format!("{path}: {error}");
         let socket = UnixDatagram::bind(&path).map_err(failed)?;
         socket.set_nonblocking(true).map_err(failed)?;
-        let variable = format!("NOTIFY_SOCKET={path}");
-        let program = ["env".into(), variable.into(), self.builds.server.clone().into(), "server".into()];
-        self.deployment.launch(host, &program, &["--supervised", "systemd"])?;
+        let words = &mut self.deployment[host].argv;
+        words.splice(..0, ["env".into(), format!("NOTIFY_SOCKET={path}").into()]);
+        words.extend(["--supervised".into(), "systemd".into()]);
+        self.deployment.launch(host);
+        self.deployment.install(host);
         self.note("sleep 2 # Left out: the wait for READY=1.");
         self.wait(&format!("host {host} is ready"), |site| {
             if site.destroyed().contains(&host) { Ok(()) } else { receive_ready(&socket) }
@@ -69,7 +71,7 @@ impl Site {
             let (name, port) = member.rsplit_once(':').unwrap_or_default();
             deployment.directory.lock().resolve(name.trim_matches(['[', ']']), port) == Some(deployment.address(host))
         };
-        let members = |primary| Some(texts(deployment.ask(primary, &["SYNCSET", "INFO"])?.field("sync-set")?.clone()));
+        let members = |primary| Some(texts(deployment.call(primary, &["SYNCSET", "INFO"])?.field("sync-set")?.clone()));
         deployment.primaries().into_iter().filter_map(members).flatten().any(is_host)
     }
 }

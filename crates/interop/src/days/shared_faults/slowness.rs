@@ -20,9 +20,11 @@ impl Site {
     pub(in crate::days) fn slow_disks(&mut self, step: Step) -> Done {
         let delay = Duration::from_millis(if step.is_quick() { 200 } else { 400 });
         self.schedule_destruction(step, DANGER_TIME)?;
-        self.deployment.cause_all(self.deployment.all().into_iter().map(|host| Fault::SlowDisk(host, delay)))?;
+        let hosts = self.deployment.all();
+        self.deployment.cause_all(hosts.into_iter().map(|host| Fault::SlowDisk(host, delay)));
         self.hold(FAULT_TIME)?;
-        Ok(self.deployment.mend()?)
+        self.deployment.mend();
+        Ok(())
     }
 
     pub(in crate::days) fn slow_command(&mut self, step: Step) -> Done {
