@@ -153,12 +153,8 @@ impl NodesConf {
                 None => continue,
                 Some(&b"vars") => {
                     remembered = Some(vars(&words[1..]).map_err(at)?);
-                    details = words[1..]
-                        .as_chunks::<2>()
-                        .0
-                        .iter()
-                        .find(|pair| pair[0] == b"nodes")
-                        .map(|pair| (index, pair[1]));
+                    let (variables, _) = words[1..].as_chunks();
+                    details = variables.iter().find(|[name, _]| *name == b"nodes").map(|[_, value]| (index, *value));
                 }
                 Some(_) => {
                     let node = SavedNode::parse_line(line).map_err(at)?;

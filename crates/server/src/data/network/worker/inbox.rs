@@ -79,8 +79,8 @@ impl Worker {
         let mut batch = std::mem::take(&mut self.read_batch);
         let sockets = batch.iter().map(|readable| presence.session(&readable.client).socket.as_raw_fd());
         let buffer = Arc::get_mut(&mut net.inbox.buffer).expect("a group is run to its end before the next is read");
-        let results = ring
-            .receive(sockets.zip(buffer.as_chunks_mut::<SHARE_BYTES>().0.iter_mut().map(|share| share.as_mut_slice())));
+        let (shares, _) = buffer.as_chunks_mut::<SHARE_BYTES>();
+        let results = ring.receive(sockets.zip(shares.iter_mut().map(|share| share.as_mut_slice())));
         local.stats.batches.add(1);
         for (index, Readable { client, side }) in batch.drain(..).enumerate() {
             self.note_arrival(client, results.get(index), index * SHARE_BYTES, SHARE_BYTES, side);
