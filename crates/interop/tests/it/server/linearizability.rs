@@ -10,29 +10,15 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Record, Server, linearize, setting, side_by_side};
+use quorate_interop::{Record, Server, Talk, items, linearize, setting, side_by_side};
 use quorate_stdx::Rng;
 
 const CONNECTIONS: u64 = 8;
 const ROUNDS: usize = 600;
 const GROUPS: u64 = 4;
 
-/// The words of a request.
-type Command = Vec<String>;
-
-#[derive(Clone, Debug)]
-enum Operation {
-    One(Command, Reply),
-    /// MULTI, the commands, EXEC.
-    Transaction(Vec<Command>, Reply),
-    /// WATCH and GET, then SET in a transaction. `reply` is that of EXEC.
-    Checked {
-        key: String,
-        read: Reply,
-        new: String,
-        reply: Reply,
-    },
-}
+/// Commands that must take effect at one moment, with their replies.
+type Operation = Vec<(String, Reply)>;
 
 const SWAP: &str = "local a, b = redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2]) \
     redis.call('SET', KEYS[1], b or 'none') redis.call('SET', KEYS[2], a or 'none') return {a, b}";
@@ -42,29 +28,28 @@ fn name(group: u64, key: u64) -> String {
     format!("group{group}:key{key}")
 }
 
-fn random_command(group: u64, rng: &mut Rng) -> Command {
-    let [texts, lists] = [[0, 1], [2, 3]].map(|keys| keys.map(|key| name(group, key)));
-    let text = &texts[rng.below(2) as usize];
-    let side = rng.below(2) as usize;
-    let list = &lists[side];
-    let value = &rng.below(1_000).to_string();
-    let words: &[&str] = match rng.below(16) {
-        0 | 1 => &["GET", text],
-        2 => &["SET", text, value],
-        3 | 4 => &["INCR", text],
-        5 => &["APPEND", text, &value[value.len() - 1..]],
-        6 => &["DEL", [text, list][rng.below(2) as usize]],
-        7 => &["GETSET", text, value],
-        8 => &["MSET", &texts[0], value, &texts[1], value],
-        9 => &["MGET", &texts[0], &texts[1]],
-        10 => &["RPUSH", list, value],
-        11 => &["LPOP", list],
-        12 => &["LLEN", list],
-        13 => &["LMOVE", list, &lists[1 - side], "LEFT", "RIGHT"],
-        14 => &["BLPOP", list, "0.005"],
-        _ => &["EVAL", SWAP, "2", &texts[0], &texts[1]],
-    };
-    words.iter().map(|&word| word.to_owned()).collect()
+fn random_command(group: u64, rng: &mut Rng) -> String {
+    let [first, second] = [0, 1].map(|key| name(group, key));
+    let text = name(group, rng.below(2));
+    let side = rng.below(2);
+    let list = name(group, 2 + side);
+    let value = rng.below(1_000);
+    match rng.below(16) {
+        0 | 1 => format!("GET {text}"),
+        2 => format!("SET {text} {value}"),
+        3 | 4 => format!("INCR {text}"),
+        5 => format!("APPEND {text} {}", value % 10),
+        6 => format!("DEL {}", name(group, rng.below(4))),
+        7 => format!("GETSET {text} {value}"),
+        8 => format!("MSET {first} {value} {second} {value}"),
+        9 => format!("MGET {first} {second}"),
+        10 => format!("RPUSH {list} {value}"),
+        11 => format!("LPOP {list}"),
+        12 => format!("LLEN {list}"),
+        13 => format!("LMOVE {list} {} LEFT RIGHT", name(group, 3 - side)),
+        14 => format!("BLPOP {list} 0.005"),
+        _ => format!("EVAL {} 2 {first} {second}", SWAP.replace(' ', "\t")),
+    }
 }
 
 /// The model of a group.
@@ -109,11 +94,11 @@ impl State {
         Some(new)
     }
 
-    fn perform(&mut self, command: &Command) -> Reply {
+    fn perform(&mut self, command: &str) -> Reply {
         let int = |number: usize| Reply::Int(number as i64);
         let pair = |one, other| Reply::Array(vec![or_null(one), or_null(other)]);
         let no_integer = || Reply::Error(b"ERR value is not an integer or out of range".to_vec());
-        match Vec::from_iter(command.iter().map(String::as_str))[..] {
+        match Vec::from_iter(command.split(' '))[..] {
             ["GET", key] => or_null(self.get(key)),
             ["MGET", one, other] => pair(self.get(one), self.get(other)),
             ["SET" | "MSET", ref pairs @ ..] => {
@@ -135,7 +120,7 @@ impl State {
             ["LLEN", list] => int(self.lists.get(list).map_or(0, VecDeque::len)),
             ["LMOVE", from, to, "LEFT", "RIGHT"] => or_null(self.pop(from).inspect(|item| _ = self.push(to, item))),
             ["BLPOP", list, _] => self.pop(list).map_or(Reply::Null, |item| pair(Some(list.to_owned()), Some(item))),
-            ["EVAL", SWAP, _, one, other] => {
+            ["EVAL", _, _, one, other] => {
                 let [a, b] = [one, other].map(|key| self.get(key).unwrap_or_else(|| "none".to_owned()));
                 // A script sees a missing key as false, which becomes nil in its reply.
                 pair(self.set(one, &b), self.set(other, &a))
@@ -145,50 +130,50 @@ impl State {
     }
 
     fn step(mut self, operation: &Operation) -> Option<State> {
-        let fits = match operation {
-            Operation::One(command, reply) => *reply == self.perform(command),
-            Operation::Transaction(commands, reply) => {
-                *reply == Reply::Array(commands.iter().map(|command| self.perform(command)).collect())
+        for (command, reply) in operation {
+            if self.perform(command) != *reply {
+                return None;
             }
-            // EXEC may always fail, because another client can have written the watched key, even with the same value.
-            Operation::Checked { reply: Reply::Null, .. } => true,
-            Operation::Checked { key, read, new, .. } => *read == or_null(self.set(key, new)),
-        };
-        fits.then_some(self)
+        }
+        Some(self)
     }
 }
 
-fn operate(client: &mut Client, group: u64, rng: &mut Rng) -> std::io::Result<Operation> {
+fn operate(client: &mut Client, group: u64, rng: &mut Rng) -> Operation {
     match rng.below(10) {
         0 | 1 => {
-            let commands: Vec<Command> = (0..2 + rng.below(2)).map(|_| random_command(group, rng)).collect();
-            client.push(&["MULTI"]);
+            let commands = Vec::from_iter((0..2 + rng.below(2)).map(|_| random_command(group, rng)));
+            client.send(&format!("MULTI; {}; EXEC", commands.join("; ")));
+            assert_eq!(client.hear(), "OK");
             for command in &commands {
-                client.push(command);
+                assert_eq!(client.hear(), "QUEUED", "{command}");
             }
-            client.push(&["EXEC"]);
-            client.flush()?;
-            for _ in 0..=commands.len() {
-                let reply = client.receive()?;
-                assert!(matches!(reply, Reply::Simple(_)), "OK and QUEUED come before EXEC: {reply:?}");
-            }
-            Ok(Operation::Transaction(commands, client.receive()?))
+            results(commands, &client.receive().unwrap())
         }
         2 => {
             let key = name(group, rng.below(2));
-            let new = rng.below(1_000).to_string();
-            client.call(&["WATCH", &key])?;
-            let read = client.call(&["GET", &key])?;
-            client.call(&["MULTI"])?;
-            client.call(&["SET", &key, &new])?;
-            Ok(Operation::Checked { key, read, new, reply: client.call(&["EXEC"])? })
+            let get = format!("GET {key}");
+            let set = format!("SET {key} {}", rng.below(1_000));
+            client.order(&format!("WATCH {key}"));
+            let read = client.reply(&get);
+            client.converse(&[("MULTI", "OK"), (&set, "QUEUED")]);
+            match client.reply("EXEC") {
+                // EXEC may always fail, because another client can have written the watched key, even with the same value.
+                Reply::Null => Vec::new(),
+                replies => [vec![(get, read)], results(vec![set], &replies)].concat(),
+            }
         }
         _ => {
             let command = random_command(group, rng);
-            let reply = client.call(&command)?;
-            Ok(Operation::One(command, reply))
+            vec![(command.clone(), client.reply(&command))]
         }
     }
+}
+
+/// Pairs the commands of a transaction with the reply to EXEC.
+fn results(commands: Vec<String>, replies: &Reply) -> Operation {
+    assert_eq!(items(replies).len(), commands.len(), "{commands:?}: {replies:?}");
+    commands.into_iter().zip(items(replies).to_vec()).collect()
 }
 
 fn record(server: &Server, seed: u64) -> [Vec<Record<Operation>>; GROUPS as usize] {
@@ -200,7 +185,7 @@ fn record(server: &Server, seed: u64) -> [Vec<Record<Operation>>; GROUPS as usiz
         for _ in 0..ROUNDS {
             let group = rng.below(GROUPS);
             let called = clock.fetch_add(1, Ordering::SeqCst);
-            let operation = operate(&mut client, group, &mut rng).unwrap();
+            let operation = operate(&mut client, group, &mut rng);
             let returned = clock.fetch_add(1, Ordering::SeqCst);
             histories[group as usize].lock().unwrap().push(Record { called, returned, operation });
         }
