@@ -2,10 +2,13 @@
 //! answering. It keeps its data until a new snapshot is complete.
 
 use std::fs;
+use std::sync::Mutex;
 use std::sync::mpsc::channel;
 
 use quorate_interop::fake::EMPTY_SNAPSHOT;
-use quorate_interop::{Server, TIMEOUT, Talk, await_result, await_that, fake, side_by_side};
+use quorate_interop::{Server, TIMEOUT, Talk, await_result, await_that, side_by_side};
+
+use super::unapplied::Primary;
 
 const MARK: &str = "0123456789abcdef0123456789abcdef01234567";
 /// The offset at which each played snapshot is taken.
@@ -23,20 +26,15 @@ fn suffer(options: &[&str], name: &str, answer: Vec<u8>, close: bool, keys_left:
     let server = Server::start(&[&["--repl-timeout", "3"], options].concat());
     let mut client = server.connect();
     client.fill(10, (0..10).map(|number| format!("SET key{number} value")));
-    let (told, hears) = channel();
-    let primary = fake::primary(move |words, caller| {
-        if words[0] == "PSYNC" {
-            caller.send(&answer);
-            if close {
-                caller.close();
-            }
-            let _ = told.send(());
+    let mut primary = Primary::new(move |caller| {
+        caller.send(&answer);
+        if close {
+            caller.close();
         }
     });
-    client.order(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
-    for time in ["asks", "comes back"] {
-        hears.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("{name}: the replica never {time}"));
-    }
+    client.order(&primary.replicaof);
+    primary.await_question(name);
+    primary.await_question(&format!("after {name}"));
     // The replica may have asked for another snapshot, which takes a moment to load.
     let what = format!("{name}: the replica answers");
     let said = await_result(&what, || client.ask("PING"), |said| !said.starts_with("LOADING"));
@@ -106,15 +104,9 @@ fn a_snapshot_that_arrives_during_a_promotion_takes_no_later_write() {
         let server = Server::start(&["--repl-diskless-load", way, "--enable-debug-command", "yes"]);
         let mut client = server.connect();
         for round in 0..50 {
-            let (told, hears) = channel();
-            let primary = fake::primary(move |words, caller| {
-                if words[0] == "PSYNC" {
-                    let _ = told.send(());
-                    caller.send(sized(EMPTY_SNAPSHOT, b""));
-                }
-            });
-            client.order(&format!("FLUSHALL; REPLICAOF 127.0.0.1 {}", primary.port()));
-            hears.recv_timeout(TIMEOUT).unwrap();
+            let mut primary = Primary::play(&[(EMPTY_SNAPSHOT, &[])]);
+            client.order(&format!("FLUSHALL; {}", primary.replicaof));
+            primary.await_question(way);
             // The slow command makes the load wait behind the promotion.
             await_that("the server leads and takes a write", || {
                 client.ask("MULTI; DEBUG SLEEP 0.02; REPLICAOF NO ONE; EXEC; SET key new").ends_with("[OK OK]; OK")
@@ -137,19 +129,16 @@ fn a_promotion_that_waits_for_exclusive_access_behind_a_load_loses_no_write() {
     let mut client = server.connect();
     // The slow read keeps the load waiting. It must run on the other thread than the promotion, which is true for some readers.
     for (round, mut reader) in [(); 4].map(|()| server.wire()).into_iter().enumerate() {
-        let (told, hears) = channel();
-        let primary = fake::primary(move |words, caller| {
-            let (sends_snapshot, order) = channel();
-            if words[0] != "PSYNC" {
-                return;
-            }
+        let (sends_snapshot, order) = channel();
+        let order = Mutex::new(order);
+        let mut primary = Primary::new(move |caller| {
             caller.send(full(b""));
-            if told.send(sends_snapshot).is_ok() && order.recv_timeout(TIMEOUT) == Ok(()) {
+            if order.lock().unwrap().recv_timeout(TIMEOUT) == Ok(()) {
                 caller.send([format!("${}\r\n", EMPTY_SNAPSHOT.len()).as_bytes(), EMPTY_SNAPSHOT].concat());
             }
         });
-        client.order(&format!("FLUSHALL; REPLICAOF 127.0.0.1 {}", primary.port()));
-        let sends_snapshot = hears.recv_timeout(TIMEOUT).unwrap();
+        client.order(&format!("FLUSHALL; {}", primary.replicaof));
+        primary.await_question("first");
         // This step of the replica needs exclusive access too, so the slow read would keep it from the load.
         await_that("the replica awaits the snapshot", || client.figure("master_sync_in_progress") == 1);
         reader.say(&format!("EVAL_RO '{SLOW_READ}' 1 other slow-read-{round}"));

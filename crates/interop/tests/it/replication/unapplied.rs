@@ -5,41 +5,46 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, channel};
+use std::time::Instant;
 
-use quorate_interop::fake::EMPTY_SNAPSHOT;
+use quorate_interop::fake::{Caller, EMPTY_SNAPSHOT};
 use quorate_interop::{Make, Server, TIMEOUT, await_data, await_that, fake, side_by_side};
 use quorate_resp::encode_request;
 
 use super::hostile_primary::{START, sized};
 
-#[derive(Debug, PartialEq, Eq)]
 enum Said {
     Asks(String),
     Acks(usize),
 }
 
-struct Primary {
+pub(super) struct Primary {
     /// The command that makes a server its replica.
-    replicaof: String,
+    pub(super) replicaof: String,
     hears: Receiver<Said>,
     acked: usize,
 }
 
 impl Primary {
-    /// Answers each request for a sync with the next snapshot and stream, or with the last ones.
-    fn play(answers: Vec<(&'static [u8], Vec<u8>)>) -> Primary {
+    /// Lets `answer` reply to each request for a sync.
+    pub(super) fn new(answer: impl Fn(&mut Caller) + Send + Sync + 'static) -> Primary {
         let (told, hears) = channel();
-        let asked = AtomicUsize::new(0);
         let address = fake::primary(move |words, caller| {
-            if words[0] != "PSYNC" {
+            if words[0] == "PSYNC" {
+                let _ = told.send(Said::Asks(words[1].clone()));
+                answer(caller);
+            } else {
                 let _ = told.send(Said::Acks(words[2].parse().unwrap()));
-                return;
             }
-            let (snapshot, requests) = &answers[asked.fetch_add(1, Relaxed).min(answers.len() - 1)];
-            let _ = told.send(Said::Asks(words[1].clone()));
-            caller.send(sized(snapshot, requests));
         });
         Primary { replicaof: format!("REPLICAOF 127.0.0.1 {}", address.port()), hears, acked: 0 }
+    }
+
+    /// Answers with the next snapshot and requests, or with the last ones.
+    pub(super) fn play(syncs: &[(&[u8], &[&str])]) -> Primary {
+        let answers = Vec::from_iter(syncs.iter().map(|(snapshot, requests)| sized(snapshot, &stream(requests))));
+        let asked = AtomicUsize::new(0);
+        Primary::new(move |caller| caller.send(&answers[asked.fetch_add(1, Relaxed).min(answers.len() - 1)]))
     }
 
     fn replica(&self, options: &[&str]) -> Server {
@@ -48,11 +53,14 @@ impl Primary {
         replica
     }
 
-    fn await_question(&mut self) -> String {
+    /// Returns the history that the replica asks for. `case` names the test's case if it does not ask.
+    pub(super) fn await_question(&mut self, case: &str) -> String {
+        let began = Instant::now();
         loop {
-            match self.hears.recv_timeout(TIMEOUT).expect("the replica asks") {
-                Said::Asks(history) => return history,
-                Said::Acks(upto) => self.acked = upto.max(self.acked),
+            match self.hears.recv_timeout(TIMEOUT.saturating_sub(began.elapsed())) {
+                Ok(Said::Asks(history)) => return history,
+                Ok(Said::Acks(upto)) => self.acked = upto.max(self.acked),
+                Err(_) => panic!("{case}: the replica does not ask for a sync"),
             }
         }
     }
@@ -86,15 +94,14 @@ fn await_error(server: &Server, part: &str) {
 /// `part` is a part of the error with which the replica stops.
 fn stops_before(bad: &[&str], part: &str) {
     let good: &[&str] = &["SELECT 0", "SET a 1"];
-    let whole = stream(&[good, bad].concat());
-    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, whole)]);
+    let mut primary = Primary::play(&[(EMPTY_SNAPSHOT, &[good, bad].concat())]);
     // The second attempt offers the same empty snapshot, which lacks the good requests.
     let server = primary.replica(&["--databases", "2", "--replica-refuse-empty-primary", "no"]);
-    assert_eq!(primary.await_question(), "?");
+    assert_eq!(primary.await_question(part), "?");
     await_error(&server, part);
     assert_eq!(server.info("master_link_status"), "down");
     // The same stream would fail again, so the replica must ask for the whole dataset.
-    assert_eq!(primary.await_question(), "?", "{part}");
+    assert_eq!(primary.await_question(part), "?", "{part}");
     assert!(primary.acked <= START + stream(good).len(), "{part}: {} is acknowledged", primary.acked);
     await_that("the second attempt has failed, too", || server.log().matches("can't apply").count() >= 2);
     await_error(&server, part);
@@ -122,11 +129,9 @@ fn half_a_transaction_is_no_state_to_go_on_from() {
     let good = ["SELECT 0", "SET a 1", "SET n 1"];
     let bad = ["MULTI", "INCR n", "LPUSH a x", "EXEC", "INCR n"];
     let one_key: &[u8] = b"REDIS0009\xfe\x00\x00\x01a\x011\xff\0\0\0\0\0\0\0\0";
-    let mut primary =
-        Primary::play(vec![(EMPTY_SNAPSHOT, stream(&[&good[..], &bad].concat())), (one_key, stream(&good))]);
+    let mut primary = Primary::play(&[(EMPTY_SNAPSHOT, &[&good[..], &bad].concat()), (one_key, &good)]);
     let server = primary.replica(&[]);
-    assert_eq!(primary.await_question(), "?");
-    assert_eq!(primary.await_question(), "?");
+    assert_eq!(["first", "second"].map(|attempt| primary.await_question(attempt)), ["?"; 2]);
     assert!(primary.acked <= START + stream(&good).len());
     primary.await_ack(START + stream(&good).len());
     assert_eq!(server.ask("GET n"), "1");
@@ -135,9 +140,9 @@ fn half_a_transaction_is_no_state_to_go_on_from() {
 
 /// Returns a replica that has applied and acknowledged all requests.
 fn applying(requests: &[&str]) -> Server {
-    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, stream(requests))]);
+    let mut primary = Primary::play(&[(EMPTY_SNAPSHOT, requests)]);
     let server = primary.replica(&[]);
-    primary.await_question();
+    primary.await_question("first");
     primary.await_ack(START + stream(requests).len());
     assert_eq!(server.info("master_link_error"), "");
     server
@@ -170,7 +175,7 @@ fn a_flushed_slot_is_flushed_here_too() {
 
 #[test]
 fn a_primary_is_asked_ever_more_rarely_for_what_does_not_help_until_an_operator_says_so() {
-    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, stream(&["SELECT 0", "HNEW h f 1"]))]);
+    let mut primary = Primary::play(&[(EMPTY_SNAPSHOT, &["SELECT 0", "HNEW h f 1"])]);
     let server = primary.replica(&[]);
     server.await_log("whole dataset in 10 s");
     assert_eq!(primary.count_questions(), 2);
@@ -181,11 +186,10 @@ fn a_primary_is_asked_ever_more_rarely_for_what_does_not_help_until_an_operator_
 
 #[test]
 fn a_snapshot_that_can_not_be_read_either_costs_no_data() {
-    let good = stream(&["SELECT 0", "SET a 1", "HNEW h f 1"]);
     let unreadable: &[u8] = b"REDIS0009\xfe\x00\x00\x01k\x01v\xc9\xc9\xff\0\0\0\0\0\0\0\0";
-    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, good), (unreadable, Vec::new())]);
+    let mut primary = Primary::play(&[(EMPTY_SNAPSHOT, &["SELECT 0", "SET a 1", "HNEW h f 1"]), (unreadable, &[])]);
     let server = primary.replica(&[]);
-    assert_eq!((primary.await_question(), primary.await_question()), ("?".to_owned(), "?".to_owned()));
+    assert_eq!(["first", "second"].map(|attempt| primary.await_question(attempt)), ["?"; 2]);
     await_error(&server, "this replica keeps its data");
     assert_eq!(server.ask("GET a"), "1");
 }
@@ -193,11 +197,11 @@ fn a_snapshot_that_can_not_be_read_either_costs_no_data() {
 #[test]
 fn a_replica_that_takes_over_stops_before_what_it_can_not_apply() {
     let requests = ["SELECT 0", "SET a 1", "HNEW h f 1", "SET b 1"];
-    let mut primary = Primary::play(vec![(EMPTY_SNAPSHOT, stream(&requests))]);
+    let mut primary = Primary::play(&[(EMPTY_SNAPSHOT, &requests)]);
     let server = Server::start(&[]);
     // While clients are paused, the replica reads the stream but does not apply it.
     server.order(&format!("CLIENT PAUSE 100000 WRITE; {}", primary.replicaof));
-    primary.await_question();
+    primary.await_question("first");
     server.await_info("slave_read_repl_offset", &(START + stream(&requests).len()).to_string());
     server.ask("REPLICAOF NO ONE");
     assert_eq!(server.ask("MGET a b"), "[1 nil]");
