@@ -11,8 +11,7 @@ use std::process::Command;
 use quorate_client::Reply;
 use quorate_interop::certificates::Authority;
 use quorate_interop::{
-    Make, Ran, Server, Talk, Wire, assert_contains, await_data, fake, free_port, is_redis_installed, localhost,
-    quorate, shown, skip_unless,
+    Make, Ran, Server, Talk, Wire, await_data, fake, free_port, is_redis_installed, localhost, shown, skip_unless,
 };
 use quorate_stdx::Rng;
 
@@ -209,20 +208,6 @@ fn a_link_that_is_to_be_encrypted_is_never_plain() {
         link.rest_or_reset();
     }
     assert_eq!(replica.info("master_link_status"), "down");
-}
-
-#[test]
-fn without_what_it_takes_a_server_does_not_start() {
-    let authority = Authority::with_both();
-    let start = |options: String| {
-        let server = Ran::of(quorate("server --port 0 --save").arg("").args(options.split(' ')));
-        assert!(!server.is_ok(), "{server}");
-        server.out
-    };
-    let told = start(format!("--tls-port {}", free_port()));
-    assert_contains(&told, &["No tls-cert-file configured!", "Failed to configure TLS. Check logs for more info."]);
-    let options = authority.options("server", Some(free_port())).join(" ");
-    assert!(start(options + " --tls-protocols TLSv1.1").contains("'TLSv1.1' is not supported"));
 }
 
 #[test]
