@@ -164,4 +164,7 @@ fn requests_cost_about_the_same_when_a_list_has_ten_times_its_size() {
         lists(&mut meter);
     }
     assert!(meter.findings.is_empty(), "{:#?}", meter.findings);
+    // valgrind unmaps the vDSO. The kernel's copy of the auxiliary vector, which also has the size of a page, still points to it.
+    assert!(meter.client.figure("used_memory_rss") > 0);
+    assert_eq!(meter.client.ask("PING"), "PONG");
 }

@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_client::Client;
-use quorate_interop::peers::has_program;
-use quorate_interop::{Make, Server, Talk, Traffic, await_that, field, fields, skip_unless};
+use quorate_interop::{Make, Server, Talk, Traffic, await_that, field, fields};
 
 fn start() -> Server {
     Server::start(&["--network-threads", "1"])
@@ -47,13 +46,12 @@ fn what_deletions_have_left_sparse_becomes_dense_and_stays_the_same() {
     let digest = client.must("DEBUG DIGEST");
     let active = client.figure("allocator_active");
     assert!(sparse > 0.5, "{sparse}");
-    let write = |mut writer: Client, traffic: &Traffic| {
-        for round in (0_u64..).take_while(|_| traffic.goes_on()) {
-            writer.order(&format!("SET busy:{} {round}", round % 50));
-            assert_eq!(writer.ask(&format!("GETDEL busy:{}", round % 50)), round.to_string());
-        }
+    let write = |(writer, round): &mut (Client, u64)| {
+        *round += 1;
+        writer.order(&format!("SET busy:{} {round}", *round % 50));
+        assert_eq!(writer.ask(&format!("GETDEL busy:{}", *round % 50)), round.to_string());
     };
-    Traffic::during([server.connect()], write, |_| {
+    Traffic::repeating([(server.connect(), 0)], write, |_| {
         // Defragmentation is stopped in the middle of a pass, and then started with a larger share of a processor. It
         // must continue at once. Only after a complete pass may it pause for 20 seconds, because the remaining waste
         // then counts as immovable.
@@ -147,16 +145,4 @@ fn an_empty_server_has_no_huge_page_and_info_and_memory_stats_agree_about_it() {
     assert_eq!(memory.lines().find_map(|line| line.strip_prefix("AnonHugePages:")).map(str::trim), Some("0 kB"));
     let stats = fields(&server.connect().reply("MEMORY STATS"));
     assert_eq!(server.figure("used_memory_startup").to_string(), stats["startup.allocated"]);
-}
-
-/// The counts of instructions and the search for memory errors need valgrind.
-/// It unmaps the vDSO. The kernel's copy of the auxiliary vector, which also has the size of a page, still points to it.
-#[test]
-fn a_server_under_valgrind_reports_its_memory() {
-    skip_unless!(has_program("valgrind"));
-    let server = Server::start(&["--network-threads", "1", "--io-uring", "no"]);
-    let server = server.under(["valgrind", "--quiet", "--tool=none"].map(Into::into).to_vec());
-    let mut client = server.connect();
-    assert!(client.figure("used_memory_rss") > 0);
-    assert_eq!(client.ask("PING"), "PONG");
 }
