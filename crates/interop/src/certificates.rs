@@ -103,23 +103,16 @@ impl Authority {
 
     /// Options of a server, ours or Redis', that uses this certificate. It listens for TLS at `port` if there is one.
     pub fn options(&self, name: &str, port: Option<u16>) -> Vec<String> {
-        let mut options = Vec::new();
-        if let Some(port) = port {
-            options.extend(["--tls-port".to_owned(), port.to_string()]);
-        }
-        let certificate_files =
-            [("cert", format!("{name}.crt")), ("key", format!("{name}.key")), ("ca-cert", "ca.crt".into())];
-        for (directive, file) in certificate_files {
-            options.extend([format!("--tls-{directive}-file"), self.path(&file)]);
-        }
-        options
+        let lines = self.lines(name, port);
+        let pairs = lines.lines().filter_map(|line| line.split_once(' '));
+        pairs.flat_map(|(directive, value)| [format!("--{directive}"), value.to_owned()]).collect()
     }
 
     /// Like [`Authority::options`], as lines of a configuration file.
     pub fn lines(&self, name: &str, port: Option<u16>) -> String {
-        let options = self.options(name, port);
-        let (pairs, _) = options.as_chunks::<2>();
-        pairs.iter().map(|[name, value]| format!("{} {value}\n", name.trim_start_matches('-'))).collect()
+        let port = port.map(|port| format!("tls-port {port}\n")).unwrap_or_default();
+        let [own, authority] = [name, "ca"].map(|name| self.path(name));
+        format!("{port}tls-cert-file {own}.crt\ntls-key-file {own}.key\ntls-ca-cert-file {authority}.crt\n")
     }
 
     /// TLS settings of a client that presents this certificate, or none.

@@ -3,11 +3,10 @@
 
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::certificates::Authority;
-
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
-    Hosts, Make, Server, Talk, assert_contains, await_data, await_that, free_port, is_redis_installed, shown,
-    skip_unless, tests, tool,
+    Hosts, Make, Server, Talk, assert_contains, await_data, await_that, free_port, is_redis_installed, skip_unless,
+    tests, tool,
 };
 
 fn fail_over(last: Make) {
@@ -34,18 +33,12 @@ fn fail_over(last: Make) {
     // With `tls-replication`, Sentinels connect over TLS, so they must announce their TLS ports.
     let others = all.sentinels[0].ask(&format!("SENTINEL SENTINELS {NAME}"));
     assert!(ports[1..].iter().all(|port| others.contains(&format!(" port {port} "))), "{ports:?}: {others}");
-    all.servers[0].kill();
-    let mut next = 0;
-    await_that("all Sentinels name the same new primary", || {
-        let named: Vec<Option<u16>> = all.sentinels.iter().map(Server::named_primary).collect();
-        next = named[0].unwrap_or(leader);
-        next != leader && named.iter().all(|port| *port == Some(next))
-    });
-    all.servers[0].restart();
-    await_that("the others follow the new primary over TLS", || {
-        let told = authority.connect(next).and_then(|mut it| it.call(&["INFO", "replication"])).map(|it| shown(&it));
-        told.is_ok_and(|text| text.contains("role:master") && text.matches("state=online").count() == 2)
-    });
+    all.kill(0);
+    all.await_agreement();
+    let next = all.sentinels[0].named_primary().unwrap();
+    all.start(0);
+    all.await_agreement();
+    assert_eq!(authority.connect(next).unwrap().info("role"), "master");
     let named = authority.connect(ports[0]).unwrap().ask(&format!("SENTINEL GET-MASTER-ADDR-BY-NAME {NAME}"));
     assert_eq!(named, format!("[127.0.0.1 {next}]"), "clients must be able to use TLS, too");
 }
