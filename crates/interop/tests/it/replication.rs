@@ -113,8 +113,9 @@ fn under_writes(server: &Server, seed: u64, test: impl FnOnce(&Traffic)) {
     Traffic::repeating((0..4).map(|number| (server.connect(), Rng::new(seed * 1000 + number))), write, test);
 }
 
-fn write_for_a_while(server: &Server, seed: u64) {
-    under_writes(server, seed, |traffic| traffic.await_steps(setting("QUORATE_WRITES", 20_000)));
+fn write_and_compare(primary: &Server, replicas: &[&Server], seed: u64) {
+    under_writes(primary, seed, |traffic| traffic.await_steps(setting("QUORATE_WRITES", 20_000)));
+    assert_same(primary, replicas);
 }
 
 /// Cuts the links of a primary's replicas three times under writes. They must need no full sync.
@@ -176,13 +177,11 @@ fn ours_follows_a_real_primary_and_takes_its_place() {
     assert_same(&redis, &[&ours, &chained]);
 
     cut_links(&redis, 1, 10);
-    write_for_a_while(&redis, 20);
-    assert_same(&redis, &[&ours, &chained]);
+    write_and_compare(&redis, &[&ours, &chained], 20);
 
     redis.order(&format!("FAILOVER TO 127.0.0.1 {}", ours.port()));
     await_data("our server leads", || ours.is_primary() && redis.is_linked());
-    write_for_a_while(&ours, 30);
-    assert_same(&ours, &[&redis, &chained]);
+    write_and_compare(&ours, &[&redis, &chained], 30);
     assert_eq!(ours.figure("sync_full"), 1, "only the chained replica may need a full sync");
 }
 
@@ -200,14 +199,12 @@ fn real_replicas_follow_ours_and_one_takes_its_place() {
     assert_same(&ours, &[&first, &second, &chained]);
 
     cut_links(&ours, 2, 40);
-    write_for_a_while(&ours, 50);
-    assert_same(&ours, &[&first, &second, &chained]);
+    write_and_compare(&ours, &[&first, &second, &chained], 50);
 
     ours.order(&format!("FAILOVER TO 127.0.0.1 {}", first.port()));
     await_data("the real server leads", || first.is_primary());
     follow(&second, &first);
-    write_for_a_while(&first, 60);
-    assert_same(&first, &[&ours, &second, &chained]);
+    write_and_compare(&first, &[&ours, &second, &chained], 60);
     assert_eq!(first.figure("sync_full"), 0, "no replica may need a full sync");
 }
 
@@ -257,8 +254,7 @@ fn a_replica_that_is_restarted_goes_on_from_its_snapshot() {
     let again = [OPTIONS, &["--replicaof", "127.0.0.1", &port]].concat();
     let again = Server::start_with(&again, &replica.directory().join("dump.rdb"));
     drop(replica);
-    write_for_a_while(&primary, 70);
-    assert_same(&primary, &[&again]);
+    write_and_compare(&primary, &[&again], 70);
     assert_eq!(primary.info("sync_full"), "1");
     assert_eq!(primary.info("sync_partial_ok"), "1");
 }

@@ -8,6 +8,9 @@ const OPTIONS: &[&str] = &["--repl-diskless-sync-delay", "0"];
 /// Redis 8 and Valkey 9 give the same replies to these requests. Those of Redis 7.0 differ from most of them.
 const AGREED: &[&str] = &[
     "WAITAOF 0 2 1",
+    "WAITAOF 0 1 9223372036854775807",
+    "WAIT 1 9223372036854775807",
+    "WAIT 1 -1",
     "RPUSH list a b c",
     "OBJECT ENCODING list",
     "LREM list -9223372036854775808 a",

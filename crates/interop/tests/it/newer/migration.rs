@@ -97,13 +97,6 @@ enum Switch {
     Sentinel,
 }
 
-/// Lets the primary hand over to its replica.
-fn fail_over(from: &Server, to: &Server) {
-    let order = format!("FAILOVER TO 127.0.0.1 {}", to.port());
-    // The order is refused until the replica is online.
-    await_that("the failover begins", || from.ask(&order) == "OK");
-}
-
 /// Lets a Sentinel of the primary's make promote the replica, in the steps of docs/howto/replace.md.
 fn ask_sentinel(make: Make, from: &Server, to: &Server) {
     to.await_link();
@@ -138,8 +131,10 @@ fn migrate_server(make: Make, switch: Switch) {
     let rounds = under_writes(&known, switch, |await_writes| {
         new.order(&old.replicaof());
         for (make, from, to) in [(make, &old, &new), (Ours, &new, &old)] {
+            let order = format!("FAILOVER TO 127.0.0.1 {}", to.port());
             match switch {
-                Switch::Servers => fail_over(from, to),
+                // The order is refused until the replica is online.
+                Switch::Servers => await_that("the failover begins", || from.ask(&order) == "OK"),
                 Switch::Sentinel => ask_sentinel(make, from, to),
             }
             await_that("the servers have exchanged their roles", || to.is_primary() && from.is_linked());

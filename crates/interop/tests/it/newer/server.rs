@@ -156,17 +156,6 @@ fn clients_are_selected_by_their_properties() {
     }
 }
 
-#[test]
-fn a_timeout_behind_the_end_of_time_is_refused() {
-    for server in Server::each(&ALL, &[]) {
-        server.connect().converse(&[
-            ("WAIT 1 9223372036854775807", "ERR timeout is out of range"),
-            ("WAITAOF 0 1 9223372036854775807", "ERR timeout is out of range"),
-            ("WAIT 1 -1", "ERR timeout is negative"),
-        ]);
-    }
-}
-
 /// The newer servers do the same. But a process of theirs would write the file long after the test.
 #[test]
 fn the_dataset_can_be_saved_while_the_append_only_file_is_rewritten() {

@@ -11,16 +11,21 @@ fn files(server: &Server) -> Vec<PathBuf> {
     entries.map(|entry| entry.unwrap().path()).collect()
 }
 
-fn follow(replica: &Server, command: &str, primary: &Server) {
-    replica.order(&format!("{command} 127.0.0.1 {}", primary.port()));
+fn rejoin(replica: &Server, primary: &Server) {
+    replica.order(&format!("REJOIN 127.0.0.1 {}", primary.port()));
     replica.await_link();
+}
+
+/// Starts a primary, and a server that is told to follow it.
+fn pair(primary: &[&str], replica: &[&str]) -> [Server; 2] {
+    let [primary, replica] = [primary, replica].map(Server::start);
+    replica.follow(&primary);
+    [primary, replica]
 }
 
 /// An old primary and its promoted replica. Both have the key `shared` in database 3.
 fn split(options: &[&str]) -> (Server, Server) {
-    let old = Server::start(options);
-    let new = Server::start(options);
-    follow(&new, "REPLICAOF", &old);
+    let [old, new] = pair(options, options);
     assert_eq!(old.ask("SELECT 3; SET shared 1; WAIT 1 0"), "OK; OK; 1");
     assert_eq!(new.ask("REPLICAOF NO ONE; SET new 1"), "OK; OK");
     (old, new)
@@ -34,7 +39,7 @@ fn the_tail_of_an_old_primary_is_set_aside_and_replayed_in_its_databases() {
         if restarts {
             old.restart();
         }
-        follow(&old, "REJOIN", &new);
+        rejoin(&old, &new);
         let [file] = &files(&old)[..] else { panic!("{}", old.log()) };
         assert_eq!([old.figure("set_aside_tails"), old.figure("set_aside_snapshots")], [1, 0]);
         let file = file.to_str().unwrap();
@@ -62,7 +67,7 @@ fn nothing_is_set_aside_for_a_covered_copy_or_a_cache() {
     for (options, request) in [(&AOF[..], "PUBLISH news 1"), (&off, "SET old 1"), (&cache, "SET old 1")] {
         let (old, new) = split(options);
         old.ask(request);
-        follow(&old, "REJOIN", &new);
+        rejoin(&old, &new);
         assert_eq!((old.ask("MGET old new"), files(&old)), ("[nil 1]".to_owned(), Vec::new()), "{options:?}");
     }
 }
@@ -73,7 +78,7 @@ fn a_foreign_dataset_is_set_aside_whole_and_its_replay_overwrites_nothing() {
     let theirs = Server::start(&AOF);
     ours.ask("SET both old; SELECT 2; RPUSH list a b; SET brief 1 EX 1000");
     theirs.ask("SET both new");
-    follow(&ours, "REPLICAOF", &theirs);
+    ours.follow(&theirs);
     let file = files(&ours)[0].display().to_string();
     let status = theirs.tool("status @");
     status.require(1, "has set aside 1 snapshot");
@@ -95,7 +100,7 @@ fn only_the_newest_snapshots_and_the_largest_one_are_kept() {
     ours.connect().fill(100, (0..100).map(|key| format!("SET filler{key} 1")));
     for round in 1..=5 {
         ours.ask("REPLICAOF NO ONE; SET key 1");
-        follow(&ours, "REJOIN", &Server::start(&AOF));
+        rejoin(&ours, &Server::start(&AOF));
         assert_eq!(files(&ours).len(), round.min(3));
     }
     let has_dataset = |file: &PathBuf| String::from_utf8_lossy(&std::fs::read(file).unwrap()).contains("second");
@@ -135,9 +140,7 @@ fn the_lineage_survives_restarts_with_each_kind_of_file() {
 
 #[test]
 fn a_replica_follows_an_old_snapshot_and_sets_its_further_writes_aside() {
-    let mut primary = Server::start(&["--save", "3600 1"]);
-    let replica = Server::start(&AOF);
-    follow(&replica, "REPLICAOF", &primary);
+    let [mut primary, replica] = pair(&["--save", "3600 1"], &AOF);
     assert_eq!(primary.ask("SET first 1; SAVE; MSET a 1 b 2 c 3; WAIT 1 0"), "OK; OK; OK; 1");
     primary.restart();
     await_data("the replica has the snapshot", || replica.try_ask("DBSIZE") == "1");
@@ -150,7 +153,7 @@ fn replicas_set_their_data_aside_and_follow_an_emptied_primary_that_has_new_keys
     let replicas = [Server::start(&["--save", ""]), Server::start(&AOF)];
     let strict = Server::start(&["--save", "", "--replica-refuse-empty-primary", "yes"]);
     for replica in replicas.iter().chain([&strict]) {
-        follow(replica, "REPLICAOF", &primary);
+        replica.follow(&primary);
     }
     assert_eq!(primary.ask("SET price old; WAIT 3 0"), "OK; 3");
     primary.restart();
@@ -166,9 +169,7 @@ fn replicas_set_their_data_aside_and_follow_an_emptied_primary_that_has_new_keys
 
 #[test]
 fn replicas_that_refuse_an_empty_primary_count_for_its_first_write() {
-    let mut primary = Server::start(&["--min-replicas-to-write", "1"]);
-    let replica = Server::start(&[]);
-    follow(&replica, "REPLICAOF", &primary);
+    let [mut primary, replica] = pair(&["--min-replicas-to-write", "1"], &[]);
     await_that("the primary takes writes", || primary.ask("SET price old; WAIT 1 1000") == "OK; 1");
     primary.restart();
     await_that("it takes writes again", || primary.ask("SET price new") == "OK");
@@ -177,12 +178,9 @@ fn replicas_that_refuse_an_empty_primary_count_for_its_first_write() {
 
 #[test]
 fn replicas_keep_their_keys_from_an_empty_snapshot_and_status_names_the_way_out() {
-    let options = ["--save", "3600 1"];
     let plain = free_port();
-    let mut primary = Server::start(&options);
-    let replica =
-        Server::start(&[&options[..], &["--plain-port", &plain.to_string(), "--plain-wait-limit", "100"]].concat());
-    follow(&replica, "REPLICAOF", &primary);
+    let options = ["--save", "3600 1", "--plain-port", &plain.to_string(), "--plain-wait-limit", "100"];
+    let [mut primary, replica] = pair(&["--save", "3600 1"], &options);
     assert_eq!(primary.ask("SAVE; SET first 1; MSET a 1 b 2 c 3; WAIT 1 0"), "OK; OK; OK; 1");
     primary.restart();
     await_that("the replica refuses", || replica.ask("INFO replication").contains("full resync refused"));
@@ -194,7 +192,7 @@ fn replicas_keep_their_keys_from_an_empty_snapshot_and_status_names_the_way_out(
     let steps = format!("(1) at {to}: REPLICAOF NO ONE (2) at {at}: REJOIN 127.0.0.1 {}", to.port());
     tool(&format!("status {to}")).require(2, &steps);
     replica.ask("REPLICAOF NO ONE");
-    follow(&primary, "REJOIN", &replica);
+    rejoin(&primary, &replica);
     await_data("the old primary has all keys", || primary.ask("DBSIZE") == "4");
 }
 
@@ -252,9 +250,7 @@ fn a_mistyped_target_of_a_failover_keeps_its_role_and_its_data() {
 #[test]
 fn hellos_do_not_raise_the_offset_of_a_closed_primary() {
     let options = ["--sync-replication", "yes"];
-    let mut primary = Server::start(&options);
-    let mut replica = Server::start(&options);
-    follow(&replica, "REPLICAOF", &primary);
+    let [mut primary, mut replica] = pair(&options, &options);
     await_that("both are members", || primary.figure("sync_repl_members") == 2);
     assert_eq!(primary.ask("SET key 1; SAVE"), "OK; OK");
     replica.kill();

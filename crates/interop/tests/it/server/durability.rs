@@ -12,9 +12,9 @@ use quorate_interop::{Make, Ran, Server, Talk, Traffic, await_data, await_that, 
 use quorate_stdx::Rng;
 
 use super::scripts::begin_script;
+use crate::durable::ALWAYS;
 
 const WRITERS: usize = 4;
-const ALWAYS: &str = "appendonly yes\nappendfsync always";
 
 /// Counts on from `acknowledged` until the server ends. Returns the counts that it may have afterwards.
 fn write(client: &mut Client, writer: usize, mut acknowledged: u64, traffic: &Traffic) -> RangeInclusive<u64> {
@@ -67,12 +67,12 @@ fn draw_ordered_request(rng: &mut Rng, number: u64) -> String {
     match rng.below(12_000) {
         0 => format!("SELECT {}", rng.below(3)),
         1 => format!("RENAME text:{key} text:{other}"),
-        2 => format!("MULTI\r\nAPPEND text:{key} ,\r\nRPUSH list:{other} {number}\r\nEXEC"),
+        2 => format!("MULTI; APPEND text:{key} ,; RPUSH list:{other} {number}; EXEC"),
         3 => format!("LMOVE list:{key} list:{other} RIGHT RIGHT"),
         4 => "SWAPDB 0 1".to_owned(),
         5..10 => format!("APPEND text:{key} {}", "x".repeat(40_000)),
         10..30 => format!("DEL text:{key}"),
-        30..100 => format!("RPUSH list:{key} {}", "many ".repeat(100)),
+        30..100 => format!("RPUSH list:{key}{}", " many".repeat(100)),
         100..6000 => format!("APPEND text:{key} {number}"),
         _ => format!("RPUSH list:{key} {number}"),
     }
@@ -85,13 +85,8 @@ fn a_long_log_loads_to_the_same_data() {
         Server::configured(Make::Ours, "appendonly yes\nauto-aof-rewrite-percentage 0\nenable-debug-command yes");
     let mut client = server.connect();
     for round in 0..100_u64 {
-        let draw = |number: u64| draw_ordered_request(&mut rng, round * 600 + number) + "\r\n";
-        let requests = String::from_iter((0..600).map(draw));
-        client.push_bytes(requests.as_bytes());
-        client.flush().unwrap();
-        for _ in requests.lines() {
-            client.receive().unwrap();
-        }
+        let requests = Vec::from_iter((0..600).map(|number| draw_ordered_request(&mut rng, round * 600 + number)));
+        assert!(!client.ask(&requests.join("; ")).ends_with("closed"));
     }
     let before = server.ask("DEBUG DIGEST");
     assert_eq!(before.len(), 40, "{before}");
@@ -166,7 +161,7 @@ fn zeros_that_a_power_failure_has_left_at_the_end_are_cut_off() {
     let tails: [&[u8]; 3] = [b"", b"*2\r\n$4\r\nINCR\r\n$1\r\n", b"*1\r\n$5\r\nMULTI\r\n"];
     for (count, tail) in (1..).zip(tails) {
         assert_eq!(server.ask("INCR n"), count.to_string());
-        let mut file = std::fs::OpenOptions::new().append(true).open(&path).unwrap();
+        let mut file = std::fs::File::options().append(true).open(&path).unwrap();
         std::io::Write::write_all(&mut file, &[tail, &[0; 9000]].concat()).unwrap();
         server.restart();
         assert_eq!(server.ask("GET n"), count.to_string());
