@@ -5,7 +5,6 @@
 
 mod busy_primary;
 mod lease;
-mod libraries;
 mod outage;
 
 use std::time::Instant;

@@ -1,7 +1,9 @@
-//! Tests redis-py, ioredis and redis-rs in cluster mode: they go on while slots move, and after a primary is killed.
+//! Tests that redis-py, ioredis and redis-rs go on while slots move, and after a primary is killed. The first two also do so under
+//! Sentinels, and `compatibility/applications.rs` has redis-rs there.
 //!
 //! If a library is not installed, it is left out with a message. `cargo xtask peers` installs them.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_interop::peers::{self, BackgroundWriter};
@@ -10,6 +12,19 @@ use redis::Commands;
 use redis::cluster::ClusterClient;
 
 use crate::cluster::{form, redis_cli, reshard};
+
+/// Starts the counting script of each library in a mode. Also returns the commands with which they count.
+fn start_counters(mode: &str, servers: &[Server]) -> (Vec<BackgroundWriter>, Vec<&'static str>) {
+    let python = peers::python("redis", "failover_redis_py.py").zip(Some("incrby"));
+    let node = peers::node("ioredis", "failover_ioredis.js").zip(Some("incr"));
+    let start = |(mut program, command): (Command, _)| {
+        program.arg(mode);
+        let writer = BackgroundWriter::start(program, servers.iter().map(Server::port));
+        assert!(writer.writes(), "{:?}", writer.outcome());
+        (writer, command)
+    };
+    python.into_iter().chain(node).map(start).unzip()
+}
 
 /// Waits until these nodes have got `more` calls of each command.
 fn await_calls(nodes: &[&Server], commands: &[&str], more: u64) {
@@ -23,23 +38,31 @@ fn await_calls(nodes: &[&Server], commands: &[&str], more: u64) {
 #[test]
 fn redis_py_and_ioredis_ride_through_slots_that_move_and_a_failover() {
     let mut cluster = Hosts::form(3, 1, &["--network-threads", "1"]);
-    let python = peers::python("redis", "cluster_redis_py.py").zip(Some("incrby"));
-    let node = peers::node("ioredis", "cluster_ioredis.js").zip(Some("incr"));
-    let start = |(program, command)| (BackgroundWriter::start(program, cluster.running().map(Server::port)), command);
-    let (writers, commands): (Vec<_>, Vec<_>) = python.into_iter().chain(node).map(start).unzip();
+    let (writers, commands) = start_counters("cluster", &cluster);
     let migrate = |cluster: &Hosts, from: usize, to: usize| {
         cluster.node(from).migrate_slots(1000, 3000, cluster.node(to));
         await_that("the slots have moved", || !cluster.node(from).own_slots().contains(&1000));
         await_calls(&Vec::from_iter(cluster.running()), &commands, 200);
     };
-    if writers.iter().all(BackgroundWriter::writes) {
-        migrate(&cluster, 0, 1);
-        migrate(&cluster, 1, 0);
-        cluster.kill(2);
-        cluster.node(5).await_info("role", "master");
-        await_calls(&[cluster.node(5)], &commands, 10);
-        migrate(&cluster, 0, 1);
+    migrate(&cluster, 0, 1);
+    migrate(&cluster, 1, 0);
+    cluster.kill(2);
+    cluster.node(5).await_info("role", "master");
+    await_calls(&[cluster.node(5)], &commands, 10);
+    migrate(&cluster, 0, 1);
+    for writer in writers {
+        writer.end();
     }
+}
+
+#[test]
+fn redis_py_and_ioredis_ride_through_a_failover_under_sentinels() {
+    let mut deployment = Hosts::watched(&[Make::Ours; 3], &[Make::Ours; 3], "").unwrap();
+    let (writers, commands) = start_counters("sentinel", &deployment.sentinels);
+    let next = deployment.kill_primary();
+    await_calls(&[deployment.node(next)], &commands, 10);
+    deployment.start(0);
+    deployment.await_agreement();
     for writer in writers {
         writer.end();
     }
