@@ -12,6 +12,7 @@ use std::time::Instant;
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::certificates::Authority;
+use quorate_interop::harness::fault::Fault::{self, Kill, Pause, Restart};
 use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::sentinels::{NAME, QUICK};
 use quorate_interop::writers::{Notice, Plan, Writers};
@@ -41,25 +42,37 @@ fn watch(primary: &Server, quorum: usize, lines: &str) -> Server {
     Server::sentinel(Ours, &format!("sentinel monitor {NAME} 127.0.0.1 {} {quorum}\n{lines}", primary.port()))
 }
 
-fn fail_over(servers: &[Make], sentinels: &[Make], lines: &str) {
+/// The fault hits the primary, and ends when that has a successor. A primary that starts again has no data.
+fn fail_over(fault: Fault, servers: &[Make], sentinels: &[Make], lines: &str) {
     let Some(mut deployment) = Hosts::watched(servers, sentinels, lines) else { return };
+    deployment[0].connect().fill(100, (0..100).map(|number| format!("SET key:{number} value")));
+    let has_keys = |server: &Server| server.try_ask("DBSIZE") == "100";
+    await_data("the replicas have all keys", || deployment.iter().all(has_keys));
     let begun = Instant::now();
-    let next = deployment.kill_primary();
+    deployment.cause(&fault);
+    let next = deployment.await_successor(deployment[0].port());
     println!("{servers:?} under {sentinels:?}: {} ms", begun.elapsed().as_millis());
     if !sentinels.contains(&Ours) {
         hurry(&deployment.sentinels);
     }
-    deployment.servers[0].restart();
+    deployment.heal(&fault);
     deployment.await_agreement();
     // Redis' Sentinels may apply the old primary's state to the new one, and fail over again.
-    assert!(deployment.primary() == next || sentinels.contains(&Redis), "a second failover without need");
+    if !sentinels.contains(&Redis) {
+        assert_eq!(deployment.primary(), next, "a second failover without need");
+        await_data("all servers have all keys", || deployment.iter().all(has_keys));
+    }
 }
 
 tests! {
-    our_sentinels_fail_over_real_servers_without_waiting => fail_over(&[Redis; 3], &[Ours; 3], "");
-    real_sentinels_fail_over_our_servers => fail_over(&[Ours; 3], &[Redis; 3], QUICK);
-    two_of_ours_and_a_real_one_fail_over_without_waiting => fail_over(&[Redis, Ours, Redis], &[Ours, Ours, Redis], "");
-    two_real_ones_and_one_of_ours_fail_over => fail_over(&[Ours, Redis, Ours], &[Redis, Redis, Ours], QUICK);
+    our_sentinels_fail_over_real_servers_without_waiting => fail_over(Kill(0), &[Redis; 3], &[Ours; 3], "");
+    real_sentinels_fail_over_our_servers => fail_over(Kill(0), &[Ours; 3], &[Redis; 3], QUICK);
+    two_of_ours_and_a_real_one_fail_over_without_waiting =>
+        fail_over(Kill(0), &[Redis, Ours, Redis], &[Ours, Ours, Redis], "");
+    two_real_ones_and_one_of_ours_fail_over => fail_over(Kill(0), &[Ours, Redis, Ours], &[Redis, Redis, Ours], QUICK);
+    a_thawed_primary_is_demoted_when_it_answers => fail_over(Pause(0), &[Ours; 3], &[Ours; 3], QUICK);
+    a_primary_that_restarts_at_once_with_nothing_takes_nobodys_data_with_it =>
+        fail_over(Restart(0), &[Ours; 3], &[Ours; 3], "");
 }
 
 #[test]
@@ -113,32 +126,6 @@ fn a_killed_primary_is_replaced_at_once_without_a_loss_and_the_sentinels_tell_wh
     let outage = median((0..setting("QUORATE_RUNS", 3)).map(|_| kill_once()).collect());
     println!("median outage: {outage:.3} s");
     assert!(outage < 5.0, "a failover at default settings does not wait for silence");
-}
-
-#[test]
-fn a_primary_that_restarts_at_once_with_nothing_takes_nobodys_data_with_it() {
-    let mut deployment = Hosts::watched(&[Ours; 3], &[Ours; 3], "").unwrap();
-    deployment.servers[0].connect().fill(100, (0..100).map(|number| format!("SET key:{number} value")));
-    let has_keys = |server: &Server| server.try_ask("DBSIZE") == "100";
-    await_data("the replicas have all keys", || deployment.servers.iter().all(has_keys));
-    deployment.servers[0].restart();
-    deployment.await_successor(deployment.servers[0].port());
-    deployment.await_agreement();
-    await_data("all servers have all keys", || deployment.servers.iter().all(has_keys));
-}
-
-#[test]
-fn a_thawed_primary_is_demoted_when_it_answers() {
-    let deployment = Hosts::watched(&[Ours; 3], &[Ours; 3], QUICK).unwrap();
-    let old = deployment.servers[0].port();
-    deployment.servers[0].signal("-STOP");
-    let next = deployment.await_successor(old);
-    deployment.servers[0].signal("-CONT");
-    let thawed = Instant::now();
-    await_that("the old primary follows", || deployment.servers[0].info("role") == "slave");
-    println!("demoted {} ms after it was thawed", thawed.elapsed().as_millis());
-    deployment.await_agreement();
-    assert_eq!(deployment.await_successor(old), next);
 }
 
 #[test]
