@@ -19,7 +19,17 @@ pub const ALL: [&str; 10] = [
 ];
 const NODE: [&str; 3] = ["bullmq", "rate-limiter-flexible", "socket.io"];
 
+/// The libraries that `QUORATE_LIBRARIES` names, which may be `all`. Without it, the `usual` ones.
+pub fn chosen(usual: &[&str]) -> Vec<String> {
+    let names = std::env::var("QUORATE_LIBRARIES").unwrap_or_else(|_| usual.join(","));
+    let names = if names == "all" { ALL.join(",") } else { names };
+    names.split(',').map(str::to_owned).collect()
+}
+
 /// A producer that makes round after round of jobs, and checks their results.
+///
+/// # Panics
+/// If the program can't be started, or fails. The message has its errors.
 pub struct Rounds {
     library: String,
     child: Child,
@@ -31,9 +41,6 @@ pub struct Rounds {
 impl Rounds {
     /// `ports` are those of the producer and of the workers. With `expects_faults`, the producer repeats a call whose connection has
     /// broken, as an application must. `None` if the library is not installed.
-    ///
-    /// # Panics
-    /// If the program can't be started.
     pub fn start(library: &str, ports: [u16; 2], jobs: usize, expects_faults: bool) -> Option<Rounds> {
         let mut program = match library {
             "sidekiq" => {
@@ -55,23 +62,15 @@ impl Rounds {
     }
 
     /// Waits for the end of a round, and returns the seconds that it took. The program limits that time.
-    ///
-    /// # Errors
-    /// The program's errors, if it has ended.
-    pub fn next_round(&mut self) -> Result<f64, String> {
+    pub fn next_round(&mut self) -> f64 {
         let seconds =
             self.lines.by_ref().map_while(Result::ok).find_map(|line| line.strip_prefix("round ")?.parse().ok());
-        seconds.ok_or_else(|| self.errors())
+        seconds.unwrap_or_else(|| panic!("{}", self.errors()))
     }
 
-    /// Lets the program complete its round. Returns the number of rounds that [`Rounds::next_round`] has not seen.
-    ///
-    /// # Errors
-    /// The program's errors, if it has failed.
-    pub fn finish(mut self) -> Result<usize, String> {
-        let is_good = self.stop();
-        let rounds = self.lines.by_ref().map_while(Result::ok).filter(|line| line.starts_with("round ")).count();
-        if is_good { Ok(rounds) } else { Err(self.errors()) }
+    /// Lets the program complete its round, and make its last checks.
+    pub fn finish(mut self) {
+        assert!(self.stop(), "{}", self.errors());
     }
 
     fn stop(&mut self) -> bool {

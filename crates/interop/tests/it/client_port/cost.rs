@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use quorate_interop::idle::cpu;
-use quorate_interop::libraries::{ALL, Rounds};
+use quorate_interop::libraries::{ALL, Rounds, chosen};
 use quorate_interop::{Hosts, Ran, Server, Talk, await_that, is_measurement, median, size};
 
 const ONE_THREAD: [&str; 2] = ["--network-threads", "1"];
@@ -59,13 +59,11 @@ fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_
 #[test]
 fn each_library_does_its_jobs_on_three_shards() {
     let jobs = size(10, 100);
-    let chosen = std::env::var("QUORATE_LIBRARIES").unwrap_or_else(|_| size("huey".to_owned(), ALL.join(",")));
-    for library in chosen.split(',') {
+    for library in chosen(size(&["huey"][..], &ALL)) {
         let nodes = Hosts::cluster(3, 0, &ONE_THREAD);
-        let Some(mut rounds) = Rounds::start(library, [nodes.plain_ports[0], nodes.plain_ports[1]], jobs, false) else {
-            continue;
-        };
-        let seconds = median((0..size(1, 7)).map(|_| rounds.next_round().unwrap()).collect());
+        let ports = [nodes.plain_ports[0], nodes.plain_ports[1]];
+        let Some(mut rounds) = Rounds::start(&library, ports, jobs, false) else { continue };
+        let seconds = median((0..size(1, 7)).map(|_| rounds.next_round()).collect());
         println!("{library}: {:.0} jobs/s", jobs as f64 / seconds);
     }
 }
@@ -74,7 +72,7 @@ fn each_library_does_its_jobs_on_three_shards() {
 fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
     let jobs = size(40, 200);
     let rate =
-        |rounds: &mut Rounds| jobs as f64 / median((0..size(1, 9)).map(|_| rounds.next_round().unwrap()).collect());
+        |rounds: &mut Rounds| jobs as f64 / median((0..size(1, 9)).map(|_| rounds.next_round()).collect());
     let share = |library: &str| {
         let server = Server::start(&ONE_THREAD);
         let alone = rate(&mut Rounds::start(library, [server.port(); 2], jobs, false)?);
@@ -88,7 +86,7 @@ fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
         await_that("hardly any request spans shards", || {
             let earlier = spanning();
             for _ in 0..2 {
-                rounds.next_round().unwrap();
+                rounds.next_round();
             }
             spanning() - earlier < jobs as u64 / 20
         });
