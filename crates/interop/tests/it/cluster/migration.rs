@@ -2,7 +2,7 @@
 
 use quorate_interop::cluster::keys_in;
 use quorate_interop::specimens::Specimens;
-use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, cluster, fields, items, side_by_side};
+use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_result, await_that, cluster, fields, items, side_by_side};
 
 /// The states of its migrations, the newest first.
 fn states(node: &Server) -> Vec<String> {
@@ -16,17 +16,11 @@ fn fill(cluster: &Hosts) -> Specimens {
     Specimens::write(&[cluster.node(0).address()], Make::Ours, &tags, 3000)
 }
 
-/// Whether its newest migration is in this state. It must not have ended in another one.
-pub(super) fn has_reached(node: &Server, state: &str) -> bool {
-    let Some(newest) = node.migrations().into_iter().next() else { return false };
-    let has_ended = ["success", "failed", "cancelled"].contains(&&*newest["state"]);
-    assert!(newest["state"] == state || !has_ended, "not {state}: {newest:?}");
-    newest["state"] == state
-}
-
+/// Waits until its newest migration has ended, which must be in this state.
 #[track_caller]
 pub(super) fn await_state(node: &Server, state: &str) {
-    await_that(&format!("port {} says {state}", node.port()), || has_reached(node, state));
+    let has_ended = |all: &Vec<String>| all.first().is_some_and(|it| ["success", "failed", "cancelled"].contains(&&**it));
+    assert_eq!(await_result("the migration ends", || states(node), has_ended)[0], state, "{:?}", node.migrations());
 }
 
 /// These are the requests of `redis-cli --cluster reshard` since Redis 8.10.
@@ -116,30 +110,28 @@ fn what_operators_must_not_ask_for_is_refused_in_valkeys_words() {
     assert_eq!(cluster.node(0).ask("CLUSTER CANCELSLOTMIGRATIONS"), "ERR No migrations ongoing");
 }
 
-fn dies(victim: usize, at: &str) {
-    let mut cluster = Hosts::form(3, 1, &[]);
-    let before = fill(&cluster);
-    let size = |index: usize| cluster.node(index).key_count();
-    await_data("the replicas have the keys", || (0..3).all(|index| size(index) == size(index + 3)));
-    cluster[0].migrate_slots(0, 5000, &cluster[1]);
-    await_that("the migration has reached this state", || {
-        states(cluster.node(0)).first().is_some_and(|state| state == at || state == "success")
-    });
-    cluster.kill(victim);
-    cluster.await_all("the cluster works again", |node| {
-        let nodes = node.ask("CLUSTER NODES");
-        let leading = nodes.lines().filter(|line| line.contains("master") && !line.contains("fail")).count();
-        leading == 3 && node.is_cluster_ok()
-    });
-    before.require_at(&[cluster.node(2).address()]);
-    await_data("each key exists once", || {
-        cluster.running().filter(|node| node.is_primary()).map(Server::key_count).sum::<usize>() == before.keys.len()
-    });
-}
-
 #[test]
 fn the_source_or_the_target_may_die_and_each_key_still_exists_once() {
-    side_by_side([(0, "snapshotting"), (1, "snapshotting"), (1, "failover-granted")], |(victim, at)| dies(victim, at));
+    side_by_side([(0, "snapshotting"), (1, "snapshotting"), (1, "failover-granted")], |(victim, at)| {
+        let mut cluster = Hosts::form(3, 1, &[]);
+        let before = fill(&cluster);
+        let size = |index: usize| cluster.node(index).key_count();
+        await_data("the replicas have the keys", || (0..3).all(|index| size(index) == size(index + 3)));
+        cluster[0].migrate_slots(0, 5000, &cluster[1]);
+        await_that("the migration has reached this state", || {
+            states(cluster.node(0)).first().is_some_and(|state| state == at || state == "success")
+        });
+        cluster.kill(victim);
+        cluster.await_all("the cluster works again", |node| {
+            let nodes = node.ask("CLUSTER NODES");
+            let leading = nodes.lines().filter(|line| line.contains("master") && !line.contains("fail")).count();
+            leading == 3 && node.is_cluster_ok()
+        });
+        before.require_at(&[cluster.node(2).address()]);
+        await_data("each key exists once", || {
+            cluster.running().filter(|node| node.is_primary()).map(Server::key_count).sum::<usize>() == before.keys.len()
+        });
+    });
 }
 
 #[test]

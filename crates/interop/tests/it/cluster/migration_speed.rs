@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 use quorate_interop::cluster::{keys_in, shares, slot};
+use quorate_interop::router::{Directory, Discovery, Limits};
 use quorate_interop::writers::{Plan, Writers};
-use quorate_interop::{Hosts, Make, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, setting};
+use quorate_interop::{Hosts, Make, Server, TIMEOUT, Talk, await_data, await_that, setting};
 
-use super::migration::{await_state, has_reached};
+use super::migration::await_state;
 use super::{redis_cli, reshard};
 
 const SLOTS: u16 = 1000;
@@ -37,12 +38,6 @@ fn keys(count: usize) -> Vec<String> {
 
 fn fill(node: &Server, keys: &[String]) {
     node.connect().fill(1000, keys.iter().map(|key| format!("SADD {key} 0")));
-}
-
-fn percentiles(mut waits: Vec<Duration>) -> String {
-    waits.sort_unstable();
-    let at = |percent: usize| waits.get(waits.len().saturating_sub(1) * percent / 100).copied().unwrap_or_default();
-    format!("p50 {:?}, p99 {:?}, longest {:?}", at(50), at(99), at(100))
 }
 
 #[test]
@@ -91,8 +86,8 @@ fn by_redis_cli(keys: &[String], ours: Duration) {
     println!("redis-cli between two real nodes without load: {took:?}, {factor:.1} times as long");
 }
 
-/// Gives the calling thread real-time priority, if this process may do that. Without it, the client would also measure
-/// how long it waits for a core itself.
+/// Gives the calling thread and its later threads real-time priority, if this process may do that. Without it, the client would also
+/// measure how long it waits for a core itself.
 fn go_first() {
     let Ok(thread) = std::fs::read_link("/proc/thread-self") else { return };
     let number = thread.file_name().expect("the link names a thread");
@@ -106,30 +101,26 @@ fn a_huge_value_moves_and_nobody_waits_for_it() {
     let cluster = Hosts::form(2, 0, &["--network-threads", "1"]);
     let keys = keys(1000);
     fill(cluster.node(0), &keys);
-    let mut client = cluster.node(0).connect();
     let huge = format!("{}huge", keys[0]);
     let number = slot(huge.as_bytes());
-    let others: Vec<&String> = keys.iter().filter(|key| slot(key.as_bytes()) != number).collect();
     let pairs = |first: usize| (first..first + 1000).map(|field| format!(" {field} value")).collect::<String>();
-    client.fill(1, (0..fields).step_by(1000).map(|first| format!("HSET {huge}{}", pairs(first))));
-    let mut waits = Vec::new();
+    cluster[0].connect().fill(1, (0..fields).step_by(1000).map(|first| format!("HSET {huge}{}", pairs(first))));
     if figures.is_some() {
         go_first();
     }
+    let keys = keys.into_iter().filter(|key| slot(key.as_bytes()) != number).collect();
+    let plan = Plan::new(Directory::of(Discovery::Pinned, &cluster[..1]), "");
+    let mut writer = Writers::start([Plan { keys, limits: Limits::of(TIMEOUT), ..plan }]);
+    writer.await_more(1);
     let begun = Instant::now();
     cluster.node(0).migrate_slots(number, number, cluster.node(1));
-    for round in 1_usize.. {
-        let at = Instant::now();
-        assert_eq!(client.ask(&format!("SADD {} {round}", others[round % others.len()])), "1");
-        waits.push(at.elapsed());
-        if round.is_multiple_of(50) && has_reached(cluster.node(0), "success") {
-            break;
-        }
-        assert_in_time!(begun.elapsed() < 3 * TIMEOUT, "the migration does not end");
-    }
+    await_state(cluster.node(0), "success");
     let took = begun.elapsed();
+    writer.await_more(50);
+    writer.require_at(cluster.node(0));
+    assert_eq!(writer.take_notices(), [].into());
     assert_eq!(cluster.node(1).ask(&format!("HLEN {huge}")), fields.to_string());
-    println!("a hash of {fields} fields moved in {took:?}; a write to another key: {}", percentiles(waits));
+    println!("a hash of {fields} fields moved in {took:?}; other keys: {writer}");
 }
 
 /// A source that took a refusal behind its grant for a failure would accept writes again, although the target owns the slots.
