@@ -71,8 +71,7 @@ fn each_library_does_its_jobs_on_three_shards() {
 #[test]
 fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
     let jobs = size(40, 200);
-    let rate =
-        |rounds: &mut Rounds| jobs as f64 / median((0..size(1, 9)).map(|_| rounds.next_round()).collect());
+    let rate = |rounds: &mut Rounds| jobs as f64 / median((0..size(1, 9)).map(|_| rounds.next_round()).collect());
     let share = |library: &str| {
         let server = Server::start(&ONE_THREAD);
         let alone = rate(&mut Rounds::start(library, [server.port(); 2], jobs, false)?);

@@ -2,12 +2,11 @@
 //! it gets. Encoding the packet again must give the same bytes.
 
 use std::io::{Read, Write};
-use std::time::Instant;
 
 use quorate_cluster::packet::{self, Body, Header, Heartbeat, Packet};
 use quorate_cluster::{Epoch, NodeFlags, NodeId, Slots};
 use quorate_interop::{
-    Make, Server, TIMEOUT, Talk, Wire, assert_contains, assert_in_time, await_that, cluster, fake, free_port, localhost,
+    Make, Server, Talk, Wire, assert_contains, await_result, await_that, cluster, fake, free_port, localhost,
 };
 use quorate_stdx::Rng;
 
@@ -34,18 +33,16 @@ impl Link {
         packet
     }
 
-    fn await_packet(&mut self, header: &Header, mut is_wanted: impl FnMut(&Packet) -> bool) -> Packet {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            assert_in_time!(Instant::now() < deadline, "the expected packet does not arrive");
+    /// Answers the pings that come before it.
+    fn await_packet(&mut self, header: &Header, is_wanted: impl Fn(&Packet) -> bool) -> Packet {
+        let next = || {
             let packet = self.receive();
-            if is_wanted(&packet) {
-                return packet;
-            }
-            if is_ping(&packet) {
+            if is_ping(&packet) && !is_wanted(&packet) {
                 self.send(header, heartbeat(Heartbeat::Pong));
             }
-        }
+            packet
+        };
+        await_result("the packet arrives", next, &is_wanted)
     }
 }
 
@@ -57,17 +54,16 @@ fn is_ping(packet: &Packet) -> bool {
     matches!(packet.body, Body::Heartbeat { kind: Heartbeat::Ping | Heartbeat::Meet, .. })
 }
 
-fn introduction(bus_port: u16, primary: Option<NodeId>) -> Header {
-    let role = if primary.is_some() { NodeFlags::REPLICA } else { NodeFlags::PRIMARY };
+fn introduction(bus_port: u16, primary: NodeId) -> Header {
     Header {
         sender: NodeId::random(&mut Rng::new(u64::from(bus_port))),
         current_epoch: Epoch(0),
         config_epoch: Epoch(0),
         offset: 0,
         slots: Slots::none(),
-        primary,
+        primary: Some(primary),
         address: quorate_cluster::Address { ip: Some("127.0.0.1".into()), port: free_port(), second_port: 0, bus_port },
-        flags: NodeFlags::MYSELF.and(role),
+        flags: NodeFlags::MYSELF.and(NodeFlags::REPLICA),
         state_ok: true,
         paused: false,
         force_ack: false,
@@ -86,7 +82,7 @@ fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
     let real_id = NodeId::parse(client.ask("CLUSTER MYID").as_bytes()).unwrap();
 
     // After a MEET, the node opens a link of its own. It knows us when we have answered there.
-    let mut us = introduction(address.port(), Some(real_id));
+    let mut us = introduction(address.port(), real_id);
     let mut to_it = Link(Wire::to(localhost(real.bus_port())));
     to_it.send(&us, heartbeat(Heartbeat::Meet));
     let answer = to_it.receive();

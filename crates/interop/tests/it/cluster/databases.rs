@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::shares;
-use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_data, await_that, cluster, side_by_side, tool};
+use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_data, await_that, cluster, side_by_side, tests, tool};
 use quorate_stdx::Rng;
 
 /// The slot of the tag `{b}`, which the first node owns.
@@ -93,14 +93,10 @@ fn migrate(makes: [Make; 2]) {
     }
 }
 
-#[test]
-fn a_slot_moves_with_all_databases() {
-    migrate([Make::Ours; 2]);
-}
-
-#[test]
-fn a_slot_moves_to_and_from_valkey_with_all_databases() {
-    side_by_side([[Make::Ours, Make::Valkey], [Make::Valkey, Make::Ours]], migrate);
+tests! {
+    a_slot_moves_with_all_databases => migrate([Make::Ours; 2]);
+    a_slot_moves_to_and_from_valkey_with_all_databases =>
+        side_by_side([[Make::Ours, Make::Valkey], [Make::Valkey, Make::Ours]], migrate);
 }
 
 #[test]

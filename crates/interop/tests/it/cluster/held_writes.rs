@@ -3,12 +3,10 @@
 
 use std::time::Duration;
 
-use quorate_client::{Client, Reply};
 use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_that, side_by_side};
 
 fn takes_writes(server: &Server) -> bool {
-    let client = Client::connect(server.address(), Duration::from_millis(200));
-    client.unwrap().call(&["SET", "probe", "1"]).is_ok()
+    server.begin("SET probe 1").hear_within(Duration::from_millis(200)).is_some_and(|reply| reply != "closed")
 }
 
 #[test]
@@ -35,11 +33,10 @@ fn the_stream_stands_still_and_nothing_is_evicted_while_writes_are_held() {
         ["PUBLISH channel text", "SPUBLISH channel text", "SCRIPT LOAD return(1)", "EVAL return(1) 0", "DEL short"];
     for request in requests {
         // The request may have to wait, but only the stream matters here.
-        let words: Vec<&str> = request.split(' ').collect();
-        let _ = Client::connect(primary.address(), Duration::from_millis(50)).unwrap().call(&words);
+        primary.begin(request).hear_within(Duration::from_millis(50));
     }
     // Expired keys, expired fields and PINGs must not enter the stream either.
-    await_that("the key has expired", || primary.connect().call(&["GET", "short"]).unwrap() == Reply::Null);
+    await_that("the key has expired", || primary.ask("GET short") == "nil");
     assert_eq!(primary.ask("HLEN hash"), "0");
     assert!(!takes_writes(primary), "the primary holds no writes, so this test shows nothing");
     assert_eq!(primary.info("master_repl_offset"), offset);
@@ -48,14 +45,6 @@ fn the_stream_stands_still_and_nothing_is_evicted_while_writes_are_held() {
     await_that("the replica leads", || replica.is_primary());
     await_that("the old primary follows", || primary.is_linked());
     assert_eq!(replica.ask("EXISTS key:0"), "1", "a key was evicted");
-}
-
-/// Our primary with all slots, and a real replica; `None` if Redis is not installed.
-fn pair() -> Option<[Server; 2]> {
-    let nodes = Hosts::mixed(&[Make::Ours, Make::Redis], &["0 16383"], &[])?;
-    // The primary ignores the wish for a failover before it knows its replica.
-    nodes.await_agreement();
-    nodes.servers.try_into().ok()
 }
 
 /// The large writes make the replica lag, so that WAIT has to wait.
@@ -71,8 +60,12 @@ fn wait_on_and_on(node: &Server, key: usize, traffic: &Traffic) {
 #[test]
 fn a_real_replica_takes_over_while_clients_wait_for_it() {
     // A Redis node that takes over twice within seconds counts the first votes again, so each round has its own pair.
-    for (round, [ours, real]) in side_by_side(0..4, |_| pair()).into_iter().flatten().enumerate() {
-        let client = |key, traffic: &Traffic| wait_on_and_on(&ours, key, traffic);
+    let pairs = side_by_side(0..4, |_| Hosts::mixed(&[Make::Ours, Make::Redis], &["0 16383"], &[]));
+    for (round, pair) in pairs.into_iter().flatten().enumerate() {
+        // The primary ignores the wish for a failover before it knows its replica.
+        pair.await_agreement();
+        let [ours, real] = &pair[..] else { unreachable!() };
+        let client = |key, traffic: &Traffic| wait_on_and_on(ours, key, traffic);
         Traffic::during(0..8, client, |_| {
             await_that("clients wait", || ours.ask("DBSIZE") == "8");
             real.order("CLUSTER FAILOVER");

@@ -2,7 +2,9 @@
 
 use quorate_interop::cluster::keys_in;
 use quorate_interop::specimens::Specimens;
-use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_result, await_that, cluster, fields, items, side_by_side};
+use quorate_interop::{
+    Hosts, Make, Server, Talk, await_data, await_result, await_that, cluster, fields, items, side_by_side,
+};
 
 /// The states of its migrations, the newest first.
 fn states(node: &Server) -> Vec<String> {
@@ -19,7 +21,8 @@ fn fill(cluster: &Hosts) -> Specimens {
 /// Waits until its newest migration has ended, which must be in this state.
 #[track_caller]
 pub(super) fn await_state(node: &Server, state: &str) {
-    let has_ended = |all: &Vec<String>| all.first().is_some_and(|it| ["success", "failed", "cancelled"].contains(&&**it));
+    let has_ended =
+        |all: &Vec<String>| all.first().is_some_and(|it| ["success", "failed", "cancelled"].contains(&&**it));
     assert_eq!(await_result("the migration ends", || states(node), has_ended)[0], state, "{:?}", node.migrations());
 }
 
@@ -129,7 +132,8 @@ fn the_source_or_the_target_may_die_and_each_key_still_exists_once() {
         });
         before.require_at(&[cluster.node(2).address()]);
         await_data("each key exists once", || {
-            cluster.running().filter(|node| node.is_primary()).map(Server::key_count).sum::<usize>() == before.keys.len()
+            cluster.running().filter(|node| node.is_primary()).map(Server::key_count).sum::<usize>()
+                == before.keys.len()
         });
     });
 }

@@ -40,15 +40,6 @@ fn find_all(cluster: &Hosts) {
     }
 }
 
-/// Only the two nodes of a move report it, so the nodes don't agree in full.
-fn await_failover(cluster: &Hosts, replica: usize) {
-    cluster.node(replica).await_info("role", "master");
-    cluster.await_all("all nodes know that the replica leads", |node| {
-        let line = line_of(node, &cluster.id(replica));
-        line.contains("master") && line.contains('-') && node.is_cluster_ok()
-    });
-}
-
 #[test]
 fn clients_find_keys_that_have_moved_after_a_failover_of_their_old_or_their_new_primary() {
     side_by_side([(0, true), (1, true), (1, false)], |(primary, dies)| {
@@ -60,7 +51,12 @@ fn clients_find_keys_that_have_moved_after_a_failover_of_their_old_or_their_new_
             true => cluster.kill(primary),
             false => cluster.node(replica).order("CLUSTER FAILOVER"),
         }
-        await_failover(&cluster, replica);
+        // Only the two nodes of a move report it, so the nodes don't agree in full.
+        cluster.node(replica).await_info("role", "master");
+        cluster.await_all("all nodes know that the replica leads", |node| {
+            let line = line_of(node, &cluster.id(replica));
+            line.contains("master") && line.contains('-') && node.is_cluster_ok()
+        });
         find_all(&cluster);
         assert_eq!(cluster.node(replica).key_count(), 2, "node {replica}");
         // A primary that imports one slot must still serve the others.
@@ -108,37 +104,35 @@ fn a_slot_goes_to_a_node_with_a_lower_epoch_when_both_are_told() {
 
 /// A shard with many writes joins one with few, whose primary fails before the new replicas have synced. Their offsets
 /// are greater, but they belong to other data.
-fn merge_and_fail(fault: Fault) {
-    let mut nodes = Hosts::of_make(Make::Ours, &["0 5460", "5461 10922", "10923 16382", "16383 16383"]).unwrap();
-    let few = "{b}few";
-    let many = keys_in(16383..16384).next().unwrap();
-    nodes[0].order(&format!("SET {few} 1"));
-    nodes[3].connect().fill(100, (0..2000).map(|number| format!("SET {many} {number}")));
-    order_all(&nodes, "CONFIG SET cluster-replica-validity-factor 0");
-    // No replica gets a full sync during the test.
-    nodes[0].order("CONFIG SET repl-diskless-sync-delay 600");
-    nodes[3].open_slot(16383, &nodes[0]);
-    migrate(&nodes[3], &[&many], &nodes[0]);
-    nodes[0].order(&format!("CLUSTER SETSLOT 16383 NODE {}", nodes[0].id()));
-    // The last shard follows the first.
-    for node in [3, 7] {
-        nodes[node].await_info("master_port", &nodes[0].port().to_string());
-    }
-    await_data("the replica has the key", || nodes[4].ask("DBSIZE") == "2");
-    nodes.cause(&fault);
-    let known = Vec::from_iter(&nodes[1..]);
-    await_that("a replica leads the first shard", || known.iter().filter(|node| node.is_primary()).count() == 3);
-    assert!(nodes[4].is_primary(), "a replica without the shard's data took over");
-    await_that("the cluster works", || known.iter().all(|node| node.is_cluster_ok()));
-    assert_eq!((get(&nodes[1], few), get(&nodes[1], &many)), ("1".to_owned(), "1999".to_owned()));
-    for node in [3, 7] {
-        let log = nodes[node].log();
-        let elections: Vec<&str> = log.lines().filter(|line| line.contains("Start of election")).collect();
-        assert!(elections.iter().all(|line| line.contains("offset 0")), "{elections:?}");
-    }
-}
-
 #[test]
 fn a_replica_with_another_shards_data_does_not_take_over_from_a_primary_that_dies_or_stands_still() {
-    side_by_side([Fault::Kill(0), Fault::Pause(0)], merge_and_fail);
+    side_by_side([Fault::Kill(0), Fault::Pause(0)], |fault| {
+        let mut nodes = Hosts::of_make(Make::Ours, &["0 5460", "5461 10922", "10923 16382", "16383 16383"]).unwrap();
+        let few = "{b}few";
+        let many = keys_in(16383..16384).next().unwrap();
+        nodes[0].order(&format!("SET {few} 1"));
+        nodes[3].connect().fill(100, (0..2000).map(|number| format!("SET {many} {number}")));
+        order_all(&nodes, "CONFIG SET cluster-replica-validity-factor 0");
+        // No replica gets a full sync during the test.
+        nodes[0].order("CONFIG SET repl-diskless-sync-delay 600");
+        nodes[3].open_slot(16383, &nodes[0]);
+        migrate(&nodes[3], &[&many], &nodes[0]);
+        nodes[0].order(&format!("CLUSTER SETSLOT 16383 NODE {}", nodes[0].id()));
+        // The last shard follows the first.
+        for node in [3, 7] {
+            nodes[node].await_info("master_port", &nodes[0].port().to_string());
+        }
+        await_data("the replica has the key", || nodes[4].ask("DBSIZE") == "2");
+        nodes.cause(&fault);
+        let known = &nodes[1..];
+        await_that("a replica leads the first shard", || known.iter().filter(|node| node.is_primary()).count() == 3);
+        assert!(nodes[4].is_primary(), "a replica without the shard's data took over");
+        await_that("the cluster works", || known.iter().all(|node| node.is_cluster_ok()));
+        assert_eq!((get(&nodes[1], few), get(&nodes[1], &many)), ("1".to_owned(), "1999".to_owned()));
+        for node in [3, 7] {
+            let log = nodes[node].log();
+            let elections: Vec<&str> = log.lines().filter(|line| line.contains("Start of election")).collect();
+            assert!(elections.iter().all(|line| line.contains("offset 0")), "{elections:?}");
+        }
+    });
 }

@@ -25,16 +25,6 @@ fn knows(node: &Server, id: &str) -> bool {
     node.ask("CLUSTER NODES").contains(id)
 }
 
-fn a_node_that_gossip_has_removed_can_be_forgotten_again(cluster: &mut Hosts) {
-    let spare = join(cluster);
-    let id = cluster.id(spare);
-    cluster.node(0).order(&format!("CLUSTER FORGET {id}"));
-    await_that("gossip removes the node elsewhere", || (1..3).all(|index| !knows(cluster.node(index), &id)));
-    order_all(&cluster[..3], &format!("CLUSTER FORGET {id}"));
-    let unknown = "0123456789012345678901234567890123456789";
-    assert_eq!(cluster.node(0).ask(&format!("CLUSTER FORGET {unknown}")), format!("ERR Unknown node {unknown}"));
-}
-
 #[test]
 fn redis_cli_removes_nodes_without_and_with_replicas() {
     let Some(mut cluster) = form(1) else { return };
@@ -51,7 +41,15 @@ fn redis_cli_removes_nodes_without_and_with_replicas() {
         cluster.kill(spare);
         cluster.await_all("no node knows the removed one", |node| !knows(node, &id));
     }
-    a_node_that_gossip_has_removed_can_be_forgotten_again(&mut cluster);
+
+    // A node that gossip has removed can be forgotten again.
+    let spare = join(&mut cluster);
+    let id = cluster.id(spare);
+    cluster.node(0).order(&format!("CLUSTER FORGET {id}"));
+    await_that("gossip removes the node elsewhere", || (1..3).all(|index| !knows(cluster.node(index), &id)));
+    order_all(&cluster[..3], &format!("CLUSTER FORGET {id}"));
+    let unknown = "0123456789012345678901234567890123456789";
+    assert_eq!(cluster.node(0).ask(&format!("CLUSTER FORGET {unknown}")), format!("ERR Unknown node {unknown}"));
     cluster.require_keys(0..KEYS);
 }
 

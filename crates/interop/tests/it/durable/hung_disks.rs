@@ -8,8 +8,8 @@ use quorate_interop::cluster::shares;
 use quorate_interop::harness::SlowDisk;
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
-    Hosts, Make, Server, Talk, await_data, await_that, cluster, connect, fields, free_port, is_redis_installed,
-    side_by_side, skip_unless, tool,
+    Hosts, Make, Server, Talk, await_data, await_that, cluster, connect, fields, free_port, side_by_side, skip_unless,
+    tests, tool,
 };
 
 use super::{ALWAYS, set};
@@ -38,6 +38,7 @@ fn sentinel(make: Make, number: usize, lines: &str) -> Server {
 
 /// The disks of the primary and of its preferred replica hang.
 fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
+    skip_unless!(make.program().is_some());
     let disks: [SlowDisk; 3] = Default::default();
     let servers = servers(&disks, &format!("{ALWAYS}\n{lines}"));
     // Redis' Sentinels may find the primary down a moment before the replica.
@@ -70,15 +71,10 @@ fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
     await_data("the old primary has all keys", || old.try_ask("EXISTS kept after") == "2");
 }
 
-#[test]
-fn our_sentinels_replace_a_plain_or_durable_primary_whose_disk_hangs() {
-    side_by_side(["", "sync-replication yes"], |lines| sentinels_replace_a_primary_whose_disk_hangs(Ours, lines));
-}
-
-#[test]
-fn redis_sentinels_replace_a_primary_whose_disk_hangs() {
-    skip_unless!(is_redis_installed());
-    sentinels_replace_a_primary_whose_disk_hangs(Redis, "");
+tests! {
+    our_sentinels_replace_a_plain_or_durable_primary_whose_disk_hangs =>
+        side_by_side(["", "sync-replication yes"], |lines| sentinels_replace_a_primary_whose_disk_hangs(Ours, lines));
+    redis_sentinels_replace_a_primary_whose_disk_hangs => sentinels_replace_a_primary_whose_disk_hangs(Redis, "");
 }
 
 #[test]

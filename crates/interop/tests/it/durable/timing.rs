@@ -16,34 +16,32 @@ fn distant_shard(round_trip: Duration) -> [Server; 3] {
     [primary, replica(), replica()]
 }
 
-fn check_distance(round_trip: Duration) {
-    let [mut primary, first, _second] = distant_shard(round_trip);
-    await_members(&primary, 3);
-    await_that("the replica is complete", || is_complete(&first) && members(&first) == 3);
-    let mut client = primary.connect();
-    let write = |number: i32| {
-        let began = Instant::now();
-        assert_eq!(client.ask("INCR counter"), number.to_string());
-        began.elapsed().as_secs_f64()
-    };
-    let count = size(5, 41);
-    let median = Duration::from_secs_f64(median((1..=count).map(write).collect()));
-    let lease = primary.figure("sync_repl_lease_ms");
-    println!("round trip {round_trip:?}: median write {median:?}, lease {lease} ms");
-    assert!(Duration::from_millis(lease) > 2 * round_trip, "{lease} ms");
-    // A busy machine adds to each write, and may cost a member.
-    if is_measurement() {
-        assert!(median < round_trip + Duration::from_millis(10) && !primary.log().contains("was silent"));
-    }
-    await_members(&primary, 3);
-    primary.kill();
-    first.order("REPLICAOF NO ONE");
-    await_value(&first, "counter", &count.to_string());
-}
-
 #[test]
 fn the_lease_follows_the_round_trip_and_a_failure_is_still_handled() {
-    side_by_side([30, 150, 300].map(Duration::from_millis), check_distance);
+    side_by_side([30, 150, 300].map(Duration::from_millis), |round_trip| {
+        let [mut primary, first, _second] = distant_shard(round_trip);
+        await_members(&primary, 3);
+        await_that("the replica is complete", || is_complete(&first) && members(&first) == 3);
+        let mut client = primary.connect();
+        let write = |number: i32| {
+            let began = Instant::now();
+            assert_eq!(client.ask("INCR counter"), number.to_string());
+            began.elapsed().as_secs_f64()
+        };
+        let count = size(5, 41);
+        let median = Duration::from_secs_f64(median((1..=count).map(write).collect()));
+        let lease = primary.figure("sync_repl_lease_ms");
+        println!("round trip {round_trip:?}: median write {median:?}, lease {lease} ms");
+        assert!(Duration::from_millis(lease) > 2 * round_trip, "{lease} ms");
+        // A busy machine adds to each write, and may cost a member.
+        if is_measurement() {
+            assert!(median < round_trip + Duration::from_millis(10) && !primary.log().contains("was silent"));
+        }
+        await_members(&primary, 3);
+        primary.kill();
+        first.order("REPLICAOF NO ONE");
+        await_value(&first, "counter", &count.to_string());
+    });
 }
 
 /// The two servers never run at the same time, so each renewal takes longer than the shortest lease.

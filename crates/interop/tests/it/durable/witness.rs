@@ -247,7 +247,20 @@ fn a_sentinel_of_redis_replaces_a_primary_that_returns_empty_after_a_long_time()
 #[test]
 fn a_node_of_a_cluster_that_takes_over_without_all_writes_gives_the_slots_back() {
     // The second node has not even joined the shard.
-    side_by_side([|_| (), |replica| replica.order("SYNCSET LEAVE")] as [fn(&Server); 2], take_over_without_all_writes);
+    side_by_side([|_| (), |replica| replica.order("SYNCSET LEAVE")] as [fn(&Server); 2], |prepare| {
+        let cluster = Hosts::form(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "2000"]);
+        let primary = cluster.node(0);
+        let replica = cluster.node(3);
+        await_that("the shard accepts writes", || primary.ask("SET b old") == "OK");
+        await_that("the replica has noted its sync", || !replica.read("nodes.conf").contains("other-shard"));
+        primary.order("ACL SETUSER default -psync -sync");
+        assert_eq!(primary.ask("CLIENT KILL TYPE replica"), "1");
+        await_that("the primary goes on alone", || primary.ask("SET b new") == "OK");
+        prepare(replica);
+        replica.order("CLUSTER FAILOVER TAKEOVER");
+        primary.await_log("Failover election won");
+        await_data("it has the write", || primary.ask("GET b") == "new");
+    });
 }
 
 #[test]
@@ -266,21 +279,6 @@ fn a_replica_that_has_never_synced_takes_over_only_in_a_recovery() {
     cluster.await_all("both have failed", |node| node.ask("CLUSTER NODES").lines().filter(has_failed).count() == 2);
     tool(&format!("cluster recover --yes {}", cluster.node(4).address())).must();
     await_that("it accepts writes", || cluster.node(4).ask("SET b new") == "OK");
-}
-
-fn take_over_without_all_writes(prepare: fn(&Server)) {
-    let cluster = Hosts::form(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "2000"]);
-    let primary = cluster.node(0);
-    let replica = cluster.node(3);
-    await_that("the shard accepts writes", || primary.ask("SET b old") == "OK");
-    await_that("the replica has noted its sync", || !replica.read("nodes.conf").contains("other-shard"));
-    primary.order("ACL SETUSER default -psync -sync");
-    assert_eq!(primary.ask("CLIENT KILL TYPE replica"), "1");
-    await_that("the primary goes on alone", || primary.ask("SET b new") == "OK");
-    prepare(replica);
-    replica.order("CLUSTER FAILOVER TAKEOVER");
-    primary.await_log("Failover election won");
-    await_data("it has the write", || primary.ask("GET b") == "new");
 }
 
 /// Neither case makes the member silent: the first has no writes, and the second may not go on without it.

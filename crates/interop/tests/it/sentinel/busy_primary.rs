@@ -6,7 +6,6 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::sentinels::QUICK;
 use quorate_interop::{
@@ -58,7 +57,7 @@ fn a_script_that_runs_for_long_is_no_reason(server_lines: &str) {
     assert_contains(&observer.ask("INFO"), &["role:master", "data_plane:ok"]);
     observer.order("SCRIPT KILL");
     script.expect("-");
-    nobody_minds(&deployment, || deployment.servers[0].call(&["GET", "any"]) == Some(Reply::Null));
+    nobody_minds(&deployment, || deployment[0].try_ask("GET any") == "nil");
 }
 
 tests! {
@@ -72,11 +71,8 @@ tests! {
 fn one_thread_that_is_stuck_is_no_reason() {
     let deployment = deploy("network-threads 2");
     let mut sleep = deployment.servers[0].saying(&format!("DEBUG SLEEP-THREAD {}", stall().as_secs()));
-    let served = || {
-        let mut client = Client::connect(deployment.servers[0].address(), Duration::from_millis(500)).ok()?;
-        client.call(&["PING"]).ok()
-    };
-    await_that("the other thread serves new clients", || (0..4).all(|_| served().is_some()));
+    let is_served = |_| deployment[0].begin("PING").hear_within(Duration::from_millis(500)).as_deref() == Some("PONG");
+    await_that("the other thread serves new clients", || (0..4).all(is_served));
     nobody_minds(&deployment, || !sleep.is_silent());
     sleep.expect("+OK\r\n");
 }

@@ -64,11 +64,9 @@ fn the_replica_with_the_data_replaces_an_empty_primary() {
 #[test]
 fn an_empty_primary_is_neither_named_nor_confirmed_while_a_replica_loads() {
     let mut deployment = after_outage("primary-lease-wait 3");
-    deployment.servers[2].configure("key-load-delay 6000000");
-    for server in &mut deployment.servers {
-        server.spawn();
-    }
-    deployment[2].await_info("loading", "1");
+    deployment[0].spawn();
+    deployment[1].spawn();
+    begin_to_load(&mut deployment[2], 6);
     await_that("the primary answers", || !deployment[0].info("tenure").is_empty());
     deployment.start_sentinels();
     await_that("the replica has loaded", || {

@@ -122,8 +122,7 @@ fn play(seed: u64, gateways: &mut [Pair], [subscribers, operator]: &mut [Pair; 2
 fn behaves_like_redis(primaries: usize, options: &[&str]) -> Option<Hosts> {
     let redis = Server::of(Make::Redis88, &["--enable-debug-command", "yes"])?;
     let shards = Hosts::with_client_ports(primaries, 1, &[&SETTINGS, options].concat());
-    let all = Vec::from_iter(shards.running());
-    let (leaders, replicas) = all.split_at(primaries);
+    let (leaders, replicas) = shards.split_at(primaries);
     let skew = |hours: i64| {
         for (replica, sign) in replicas.iter().zip([1, -1, 1]) {
             replica.order(&format!("CONFIG SET wall-clock-offset {}", sign * hours * HOUR_MS));
