@@ -27,7 +27,8 @@ use self::api::Api;
 use self::container::Entrance;
 pub use self::network::Family;
 use self::network::Network;
-use crate::{Process, Ran, Shared, Traffic, crash, peers};
+pub use self::proxy::relay;
+use crate::{Ran, Shared, Traffic, crash, peers};
 
 /// The time between two looks of our controllers at the objects.
 const TICK: Duration = Duration::from_millis(200);
@@ -51,8 +52,6 @@ pub struct Kubernetes {
     containers: Shared<BTreeMap<(String, String), Entrance>>,
     /// The warnings that a kubelet would give, each with its namespace.
     warnings: Shared<Vec<(String, String)>>,
-    /// Ends our controllers.
-    traffic: Traffic,
 }
 
 /// Starts Kubernetes, and runs `work` on its node. If a program or a privilege is missing, prints a line instead.
@@ -69,41 +68,20 @@ pub fn run(plan: Plan, work: impl FnOnce(&Kubernetes) + Send) {
         let network = Network::enter(plan.family);
         let place = tempfile::tempdir().expect("a directory can be created");
         let (control_plane, api) = control_plane::start(&network, place.path());
-        let (containers, warnings, traffic) = Default::default();
-        let kubernetes = Kubernetes { plan, place, helm, kubectl, network, api, containers, warnings, traffic };
-        std::thread::scope(|scope| {
-            // The threads end when this is dropped, also by a panic.
-            let _end = End { kubernetes: &kubernetes, _control_plane: control_plane };
-            let kubernetes = &kubernetes;
-            for resource in api::WATCHED {
-                scope.spawn(move || kubernetes.api.watch(resource, || kubernetes.is_over()));
-            }
-            for controller in [kubelet::run, dns::serve, proxy::serve] {
-                scope.spawn(move || controller(kubernetes));
-            }
+        let (containers, warnings) = Default::default();
+        let kubernetes = &Kubernetes { plan, place, helm, kubectl, network, api, containers, warnings };
+        let controllers = [api::watch_all, kubelet::run, dns::serve, proxy::serve];
+        let test = |_: &Traffic| {
+            // Its end ends the watches, also after a panic.
+            let _control_plane = control_plane;
             work(kubernetes);
-        });
+        };
+        Traffic::during(controllers, |controller, traffic| controller(kubernetes, traffic), test);
     };
     std::thread::scope(|scope| scope.spawn(on_node).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic));
 }
 
-struct End<'a> {
-    kubernetes: &'a Kubernetes,
-    /// Its end, after that of the controllers, ends the watches.
-    _control_plane: Vec<Process>,
-}
-
-impl Drop for End<'_> {
-    fn drop(&mut self) {
-        self.kubernetes.traffic.end();
-    }
-}
-
 impl Kubernetes {
-    fn is_over(&self) -> bool {
-        !self.traffic.goes_on()
-    }
-
     fn warn(&self, namespace: &str, warning: String) {
         self.warnings.lock().push((namespace.to_owned(), warning));
     }

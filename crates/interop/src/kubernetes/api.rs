@@ -12,8 +12,8 @@ use ureq::http::{Request, Response};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Body};
 
-use super::{TICK, key, text};
-use crate::Shared;
+use super::{Kubernetes, TICK, key, text};
+use crate::{Shared, Traffic, side_by_side};
 
 pub(super) const TOKEN: &str = "token-of-a-test";
 
@@ -22,8 +22,7 @@ pub(super) const SERVICES: &str = "api/v1/services";
 pub(super) const SECRETS: &str = "api/v1/secrets";
 pub(super) const CONFIG_MAPS: &str = "api/v1/configmaps";
 pub(super) const CLAIMS: &str = "api/v1/persistentvolumeclaims";
-pub(super) const SLICES: &str = "apis/discovery.k8s.io/v1/endpointslices";
-pub(super) const WATCHED: [&str; 6] = [PODS, SERVICES, SECRETS, CONFIG_MAPS, CLAIMS, SLICES];
+const SLICES: &str = "apis/discovery.k8s.io/v1/endpointslices";
 
 /// The objects of one resource, by namespace and name.
 type Objects = BTreeMap<(String, String), Arc<Value>>;
@@ -32,6 +31,11 @@ pub(super) struct Api {
     agent: Agent,
     url: String,
     objects: Shared<BTreeMap<&'static str, Objects>>,
+}
+
+/// Keeps the copies of all these resources up to date.
+pub(super) fn watch_all(kubernetes: &Kubernetes, traffic: &Traffic) {
+    side_by_side([PODS, SERVICES, SECRETS, CONFIG_MAPS, CLAIMS, SLICES], |kind| kubernetes.api.watch(kind, traffic));
 }
 
 impl Api {
@@ -65,10 +69,9 @@ impl Api {
         }
     }
 
-    /// Keeps the copy of a resource up to date.
-    pub(super) fn watch(&self, resource: &'static str, is_over: impl Fn() -> bool) {
+    fn watch(&self, resource: &'static str, traffic: &Traffic) {
         let mut version = String::new();
-        while !is_over() {
+        while traffic.goes_on() {
             let answer = self.request("GET", &format!("/{resource}?watch=1&resourceVersion={version}"), None);
             let lines = answer.into_iter().flat_map(|answer| BufReader::new(answer.into_body().into_reader()).lines());
             for mut event in lines.map_while(|line| serde_json::from_str::<Value>(&line.ok()?).ok()) {

@@ -12,8 +12,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::api::{CLAIMS, CONFIG_MAPS, SECRETS};
-use super::network::Sandbox;
-use super::{Kubernetes, dns, key, list, text};
+use super::pod::Worker;
+use super::{dns, key, list, text};
 
 /// The files of a volume, by path.
 type Files = BTreeMap<String, Vec<u8>>;
@@ -59,16 +59,9 @@ impl Entrance {
     }
 }
 
-/// Everything that the container of one pod is made of.
-pub(super) struct Parts<'a> {
-    pub(super) kubernetes: &'a Kubernetes,
-    pub(super) pod: &'a Value,
-    pub(super) sandbox: &'a Sandbox,
-}
-
-impl Parts<'_> {
+impl Worker<'_> {
     /// Starts the container. `None` if an object that it needs is missing.
-    pub(super) fn start(&self) -> Option<(Child, Entrance)> {
+    pub(super) fn launch(&self) -> Option<(Child, Entrance)> {
         let container = &self.pod["spec"]["containers"][0];
         let user = self.pod["spec"]["securityContext"]["runAsUser"].to_string();
         let variables = self.variables()?;
@@ -77,7 +70,7 @@ impl Parts<'_> {
         let resolver = self.home().join("resolv.conf");
         fs::create_dir_all(&root).expect("the directory can be created");
         let node = self.kubernetes.network.node();
-        let namespace = key(self.pod).0;
+        let namespace = key(&self.pod).0;
         let domain = dns::DOMAIN;
         let search = format!("search {namespace}.{domain} {domain} cluster.local");
         fs::write(&resolver, format!("nameserver {node}\n{search}\noptions ndots:5\n"))
@@ -103,7 +96,7 @@ impl Parts<'_> {
 
     /// Opens the log of all pods of this name. A hook may open it again, like the pipe of a real container.
     pub(super) fn log(&self) -> File {
-        let (namespace, name) = key(self.pod);
+        let (namespace, name) = key(&self.pod);
         let directory = self.kubernetes.logs(&namespace);
         fs::create_dir_all(&directory).expect("the directory can be created");
         let log = File::options().create(true).append(true).open(directory.join(name)).expect("the log can be opened");
@@ -153,7 +146,7 @@ impl Parts<'_> {
         match path.strip_prefix("metadata.labels['").and_then(|rest| rest.strip_suffix("']")) {
             Some(label) => text(&self.pod["metadata"]["labels"][label]).to_owned(),
             None if path == "status.podIP" => self.sandbox.ip.to_string(),
-            None => text(path.split('.').fold(self.pod, |object, name| &object[name])).to_owned(),
+            None => text(path.split('.').fold(&*self.pod, |object, name| &object[name])).to_owned(),
         }
     }
 
@@ -161,7 +154,7 @@ impl Parts<'_> {
     fn prepare(&self, volume: &Value) -> Option<(PathBuf, &'static str)> {
         let directory = match volume["persistentVolumeClaim"]["claimName"].as_str() {
             Some(claim) => {
-                let claim = self.kubernetes.api.get(CLAIMS, &key(self.pod).0, claim)?;
+                let claim = self.kubernetes.api.get(CLAIMS, &key(&self.pod).0, claim)?;
                 self.kubernetes.place.path().join(text(&claim["metadata"]["uid"]))
             }
             None => self.home().join(text(&volume["name"])),
@@ -219,7 +212,7 @@ impl Parts<'_> {
 
     /// The texts of a ConfigMap or a Secret, under the paths that the reference gives them.
     fn files(&self, resource: &str, reference: &Value) -> Option<Files> {
-        let object = self.kubernetes.api.get(resource, &key(self.pod).0, text(&reference["name"]))?;
+        let object = self.kubernetes.api.get(resource, &key(&self.pod).0, text(&reference["name"]))?;
         let items = list(&reference["items"]);
         let file = |(name, content): (&String, &Value)| {
             let item = items.iter().find(|item| item["key"] == **name);
@@ -232,7 +225,7 @@ impl Parts<'_> {
 
     /// A token that is valid while both the pod and its service account exist.
     fn token(&self) -> Option<Vec<u8>> {
-        let (namespace, name) = key(self.pod);
+        let (namespace, name) = key(&self.pod);
         let account = text(&self.pod["spec"]["serviceAccountName"]);
         let pod = json!({ "apiVersion": "v1", "kind": "Pod", "name": name, "uid": self.pod["metadata"]["uid"] });
         let request = json!({ "spec": { "boundObjectRef": pod, "expirationSeconds": 86400 } });

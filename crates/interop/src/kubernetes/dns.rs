@@ -7,17 +7,18 @@ use std::time::Instant;
 
 use super::api::SERVICES;
 use super::{Kubernetes, TICK, list, text};
+use crate::Traffic;
 
 pub(super) const DOMAIN: &str = "svc.cluster.local";
 /// Size of the header of a message, in bytes.
 const HEADER: usize = 12;
 
-pub(super) fn serve(kubernetes: &Kubernetes) {
+pub(super) fn serve(kubernetes: &Kubernetes, traffic: &Traffic) {
     let socket = UdpSocket::bind((kubernetes.network.node(), 53)).expect("the node is new");
     socket.set_read_timeout(Some(TICK)).expect("the time is not zero");
     let mut cache = HashMap::<String, (Instant, Vec<IpAddr>)>::new();
     let mut query = [0; 512];
-    while !kubernetes.is_over() {
+    while traffic.goes_on() {
         let Ok((length, from)) = socket.recv_from(&mut query) else { continue };
         let cached = |name: &str| {
             cache.retain(|_, (since, _)| since.elapsed() < kubernetes.plan.dns_cache);

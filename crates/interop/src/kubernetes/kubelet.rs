@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 
 use super::api::{CLAIMS, PODS};
 use super::{Kubernetes, TICK, key, pod, text};
+use crate::Traffic;
 
-pub(super) fn run(kubernetes: &Kubernetes) {
+pub(super) fn run(kubernetes: &Kubernetes, traffic: &Traffic) {
     for zone in ["1", "2", "3"] {
         register(kubernetes, zone);
     }
@@ -16,7 +17,7 @@ pub(super) fn run(kubernetes: &Kubernetes) {
     let mut is_new = |object: &Value| seen.insert(text(&object["metadata"]["uid"]).to_owned());
     std::thread::scope(|scope| {
         let mut workers: BTreeMap<(String, String), ScopedJoinHandle<'_, ()>> = BTreeMap::new();
-        while !kubernetes.is_over() {
+        while traffic.goes_on() {
             for claim in kubernetes.api.all(CLAIMS).iter().filter(|claim| is_new(claim)) {
                 provision(kubernetes, claim);
             }
@@ -24,7 +25,7 @@ pub(super) fn run(kubernetes: &Kubernetes) {
                 // An earlier pod of this name may still have the volume.
                 let is_free = workers.get(&key(&object)).is_none_or(ScopedJoinHandle::is_finished);
                 if is_free && is_new(&object) {
-                    workers.insert(key(&object), scope.spawn(move || pod::run(kubernetes, object)));
+                    workers.insert(key(&object), scope.spawn(move || pod::run(kubernetes, traffic, object)));
                 }
             }
             std::thread::park_timeout(TICK);

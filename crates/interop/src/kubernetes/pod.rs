@@ -13,31 +13,25 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::api::PODS;
-use super::container::{Entrance, Parts};
+use super::container::Entrance;
 use super::network::Sandbox;
 use super::{Kubernetes, TICK, key, list, text};
+use crate::Traffic;
 
 /// The delay before a container restarts, and between two updates of its files. A real kubelet takes 10 s and more.
 const KUBELET_DELAY: Duration = Duration::from_secs(2);
 
-#[derive(Clone, Copy, PartialEq)]
-struct PodState {
-    phase: &'static str,
-    is_ready: bool,
-    starts: u32,
-}
-
-struct Worker<'a> {
-    kubernetes: &'a Kubernetes,
-    pod: Arc<Value>,
+pub(super) struct Worker<'a> {
+    pub(super) kubernetes: &'a Kubernetes,
+    pub(super) pod: Arc<Value>,
     container: Option<Container>,
-    sandbox: Sandbox,
+    pub(super) sandbox: Sandbox,
     phase: &'static str,
     starts: u32,
     /// The time of the next start, or of the next update of the files.
     due: Instant,
-    /// The state that the API server knows.
-    reported: Option<PodState>,
+    /// The status that the API server knows, without its conditions. It is null at first.
+    reported: Value,
 }
 
 struct Container {
@@ -63,14 +57,14 @@ struct End {
 }
 
 /// Returns when the pod is gone.
-pub(super) fn run(kubernetes: &Kubernetes, pod: Arc<Value>) {
+pub(super) fn run(kubernetes: &Kubernetes, traffic: &Traffic, pod: Arc<Value>) {
     let (namespace, name) = key(&pod);
     let sandbox = kubernetes.network.add_pod();
     let due = Instant::now();
     let uid = pod["metadata"]["uid"].clone();
     let mut worker =
-        Worker { kubernetes, pod, container: None, sandbox, phase: "Pending", starts: 0, due, reported: None };
-    while !kubernetes.is_over()
+        Worker { kubernetes, pod, container: None, sandbox, phase: "Pending", starts: 0, due, reported: Value::Null };
+    while traffic.goes_on()
         && let Some(pod) = kubernetes.api.get(PODS, &namespace, &name).filter(|pod| pod["metadata"]["uid"] == uid)
     {
         worker.pod = pod;
@@ -87,10 +81,6 @@ pub(super) fn run(kubernetes: &Kubernetes, pod: Arc<Value>) {
 }
 
 impl Worker<'_> {
-    fn parts(&self) -> Parts<'_> {
-        Parts { kubernetes: self.kubernetes, pod: &self.pod, sandbox: &self.sandbox }
-    }
-
     fn path(&self) -> String {
         let (namespace, name) = key(&self.pod);
         format!("/api/v1/namespaces/{namespace}/pods/{name}")
@@ -128,7 +118,7 @@ impl Worker<'_> {
             self.continue_end(&mut container);
         }
         if Instant::now() >= self.due {
-            self.parts().refresh();
+            self.refresh();
             self.due = Instant::now() + KUBELET_DELAY;
         }
         self.container = Some(container);
@@ -138,7 +128,7 @@ impl Worker<'_> {
         if self.is_deleted() || Instant::now() < self.due || !["Pending", "Running"].contains(&self.phase) {
             return;
         }
-        let Some((process, entrance)) = self.parts().start() else { return };
+        let Some((process, entrance)) = self.launch() else { return };
         self.kubernetes.containers.lock().insert(key(&self.pod), entrance.clone());
         let probe = |name: &str| {
             let spec = self.pod["spec"]["containers"][0][name].clone();
@@ -156,8 +146,7 @@ impl Worker<'_> {
         let grace = self.pod["metadata"]["deletionGracePeriodSeconds"].as_u64().filter(|grace| *grace > 0)?;
         let words = list(&self.pod["spec"]["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]);
         let command = entrance.command(&words.iter().map(text).collect::<Vec<_>>()).filter(|_| !words.is_empty());
-        let hook =
-            command.and_then(|mut command| command.stdout(self.parts().log()).stderr(self.parts().log()).spawn().ok());
+        let hook = command.and_then(|mut command| command.stdout(self.log()).stderr(self.log()).spawn().ok());
         Some(End { deadline: Instant::now() + Duration::from_secs(grace), hook, is_signalled: false })
     }
 
@@ -179,23 +168,22 @@ impl Worker<'_> {
 
     fn report(&mut self) {
         let is_ready = self.container.as_ref().is_some_and(Container::is_ready);
-        let state = PodState { phase: self.phase, is_ready, starts: self.starts };
-        if self.reported == Some(state) {
-            return;
-        }
-        let now = format!("{:.0}", jiff::Timestamp::now());
         let spec = &self.pod["spec"]["containers"][0];
         let container = json!({ "name": spec["name"], "image": spec["image"], "ready": is_ready, "restartCount": self.starts.max(1) - 1 });
         let ip = self.sandbox.ip.to_string();
-        let mut status =
+        let status =
             json!({ "phase": self.phase, "podIP": ip, "podIPs": [{ "ip": ip }], "containerStatuses": [container] });
-        if self.reported.is_none_or(|reported| reported.is_ready != is_ready) {
-            let ready = if is_ready { "True" } else { "False" };
-            status["conditions"] = json!([{ "type": "Ready", "status": ready, "lastTransitionTime": now }]);
+        if self.reported == status {
+            return;
         }
-        let patch = json!({ "metadata": { "uid": self.pod["metadata"]["uid"] }, "status": status });
+        let mut patch = json!({ "metadata": { "uid": self.pod["metadata"]["uid"] }, "status": status });
+        if self.reported["containerStatuses"][0]["ready"] != is_ready {
+            let now = format!("{:.0}", jiff::Timestamp::now());
+            let ready = if is_ready { "True" } else { "False" };
+            patch["status"]["conditions"] = json!([{ "type": "Ready", "status": ready, "lastTransitionTime": now }]);
+        }
         if self.kubernetes.api.send("PATCH", &format!("{}/status", self.path()), Some(patch)).is_ok() {
-            self.reported = Some(state);
+            self.reported = status;
         }
     }
 }

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::api::SERVICES;
 use super::{Kubernetes, TICK, key, list, text};
+use crate::Traffic;
 
 /// A port of a Service.
 struct Port {
@@ -19,10 +20,10 @@ struct Port {
     name: Value,
 }
 
-pub(super) fn serve(kubernetes: &Kubernetes) {
+pub(super) fn serve(kubernetes: &Kubernetes, traffic: &Traffic) {
     let mut ports: BTreeMap<SocketAddr, Port> = BTreeMap::new();
     let mut turn = 0;
-    while !kubernetes.is_over() {
+    while traffic.goes_on() {
         for object in kubernetes.api.all(SERVICES) {
             let Ok(ip) = text(&object["spec"]["clusterIP"]).parse::<IpAddr>() else { continue };
             for port in list(&object["spec"]["ports"]) {
@@ -71,7 +72,11 @@ fn targets(kubernetes: &Kubernetes, port: &Port) -> Vec<SocketAddr> {
     Some(with("ready")).filter(|ready| !ready.is_empty()).unwrap_or_else(|| with("serving"))
 }
 
-fn relay(client: &TcpStream, target: SocketAddr) -> io::Result<()> {
+/// Passes bytes in both directions, until either side closes.
+///
+/// # Errors
+/// The target takes no connection within 5 s.
+pub fn relay(client: &TcpStream, target: SocketAddr) -> io::Result<()> {
     let server = TcpStream::connect_timeout(&target, Duration::from_secs(5))?;
     let copy = |mut from: &TcpStream, mut to: &TcpStream| {
         // However one direction ends, the other one ends with it.

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::writers::{Pace, Plan, Writers};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate_client::{Client, Reply};
@@ -16,6 +15,7 @@ use super::api::{PODS, SECRETS, SERVICES};
 use super::{Kubernetes, list, text};
 use crate::certificates::Authority;
 use crate::router::{Directory, Discovery, Limits};
+use crate::writers::{Pace, Plan, Writers};
 use crate::{Ran, assert_in_time, await_that, crash};
 
 /// The sets of a client.
@@ -64,7 +64,7 @@ impl<'a> Release<'a> {
         self.try_helm(words).must()
     }
 
-    pub fn try_helm(&self, words: &[&str]) -> crate::Ran {
+    pub fn try_helm(&self, words: &[&str]) -> Ran {
         self.kubernetes.tool(&self.kubernetes.helm, &self.namespace, words)
     }
 

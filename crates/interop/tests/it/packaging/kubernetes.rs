@@ -11,7 +11,6 @@
 
 mod steps;
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -51,7 +50,7 @@ fn all_runs() -> Vec<Run> {
                 [(!has_volumes, "-memory"), (is_durable, "-durable")].map(|(is, word)| if is { word } else { "" });
             let name = format!("{mode:?}{memory}{durable}").to_lowercase();
             let has_tls = mode == Mode::Sentinel && has_volumes && is_durable;
-            let run = Run { name, mode, has_volumes, is_durable, has_tls, is_small: false, steps: Step::ALL.to_vec() };
+            let run = Run { name, mode, has_volumes, is_durable, has_tls, is_small: false, steps: Step::usual() };
             if has_volumes || mode == Mode::Cluster {
                 let steps = vec![Step::InstallReleased, Step::Upgrade, Step::Evict, Step::RemoveRouter];
                 upgrades.push(Run { name: format!("{}-upgrade", run.name), steps, ..run.clone() });
@@ -89,13 +88,6 @@ fn the_chart_loses_no_write_on_a_real_control_plane() {
     let released = variable("QUORATE_RELEASE").map(|path| (RELEASED_IMAGE.to_owned(), PathBuf::from(path)));
     let images = released.into_iter().chain([(IMAGE.to_owned(), binary().into())]).collect();
     kubernetes::run(Plan { family, dns_cache: Duration::from_secs(seconds), images }, |kubernetes| {
-        let results = in_parallel(4, runs, |run| {
-            catch_unwind(AssertUnwindSafe(|| run.play(kubernetes, seconds)))
-                .inspect_err(|_| println!("{} FAILED", run.name))
-        });
-        // The message of each panic is printed already. The control plane shows its logs if it ends during one.
-        for result in results {
-            result.unwrap_or_else(|panic| resume_unwind(panic));
-        }
+        in_parallel(4, runs, |run| run.play(kubernetes, seconds));
     });
 }

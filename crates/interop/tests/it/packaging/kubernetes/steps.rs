@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use clap::ValueEnum;
 use quorate_interop::kubernetes::Kubernetes;
 use quorate_interop::kubernetes::release::{KEYS, NAME, Release};
 use quorate_interop::router::{Discovery, error_code, text, texts};
@@ -28,7 +29,7 @@ pub(super) enum Mode {
     Replication,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Step {
     Install,
     InstallReleased,
@@ -61,23 +62,11 @@ pub(super) enum Step {
 }
 
 impl Step {
-    pub(super) const ALL: [Step; 15] = [
-        Step::Install,
-        Step::Evict,
-        Step::ScaleUp,
-        Step::ScaleDown,
-        Step::LoseVolume,
-        Step::ReplaceVolumes,
-        Step::ChangeSetting,
-        Step::ChangePassword,
-        Step::AddZone,
-        Step::RemoveZone,
-        Step::DeleteShard,
-        Step::PowerFailure,
-        Step::ScaleWithHelm,
-        Step::SwitchDurable,
-        Step::Uninstall,
-    ];
+    /// All steps in the order above, except those that have runs of their own.
+    pub(super) fn usual() -> Vec<Step> {
+        let special = [Step::InstallReleased, Step::Upgrade, Step::RemoveRouter, Step::AddStandby];
+        Step::value_variants().iter().copied().filter(|step| !special.contains(step)).collect()
+    }
 }
 
 #[derive(Debug, Clone)]
