@@ -32,7 +32,7 @@ use self::comparison::Rule;
 use self::grammar::Grammar;
 use self::requests::{Request, Requests};
 use crate::harness::runs::{Score, Verdict, play_all};
-use crate::{Hosts, Make, Server};
+use crate::{Hosts, Make, Server, Talk as _};
 
 pub use self::lacking::lacking;
 pub use self::replay::compare_replays;
@@ -88,15 +88,6 @@ const OPTIONS: &[&str] = &["--proto-max-bulk-len", "1048576", "--databases", "4"
 /// Longest wait for a reply. No request needs that long.
 const REPLY_MAX: Duration = Duration::from_secs(5);
 
-/// The requests that empty a server before a session. Users and functions outlast FLUSHALL.
-const CLEAN: &[&[&str]] = &[
-    &["FLUSHALL"],
-    &["ACL", "DELUSER", "alice", "bob"],
-    &["SCRIPT", "FLUSH"],
-    &["FUNCTION", "FLUSH"],
-    &["FUNCTION", "LOAD", values::LIBRARY],
-];
-
 /// Compares this number of replies. If a reference is not installed, prints a line and returns `None`.
 ///
 /// # Panics
@@ -144,9 +135,11 @@ pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
     Some(report)
 }
 
-fn expect_success(client: &mut Client, words: &[&str]) {
-    let reply = client.call(words).expect("the server answers");
-    assert!(!matches!(reply, Reply::Error(_)), "{words:?}: {reply:?}");
+/// Empties a server before a session. Users and functions outlast FLUSHALL.
+fn clean(client: &mut Client) {
+    client.order("FLUSHALL; SCRIPT FLUSH; FUNCTION FLUSH");
+    client.must("ACL DELUSER alice bob");
+    assert_eq!(client.ask_words(&["FUNCTION", "LOAD", values::LIBRARY]), "one");
 }
 
 /// A client of each server: of two references and of Quorate.
@@ -163,10 +156,8 @@ impl Session {
     fn begin(servers: [SocketAddr; 3], protocol: &str) -> Session {
         let clients = servers.map(|server| {
             let mut client = Client::connect(server, REPLY_MAX).expect("the server accepts connections");
-            for words in CLEAN {
-                expect_success(&mut client, words);
-            }
-            expect_success(&mut client, &["HELLO", protocol]);
+            clean(&mut client);
+            client.must(&format!("HELLO {protocol}"));
             client
         });
         Session { clients, transaction: None, past: Vec::new(), ignores_wording: false }

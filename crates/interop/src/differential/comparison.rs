@@ -68,18 +68,20 @@ impl Rule {
             (Reply::Error(_), _) | (_, Reply::Error(_)) => return false,
             _ => {}
         }
+        let has_same_type = discriminant(one) == discriminant(other);
+        let lengths = |reply: &Reply| [reply.items().len(), reply.pairs().count()];
         match self {
             Rule::Exact => one == other,
             Rule::AnyOrder => sorted(one) == sorted(other),
             Rule::Pairs => sorted(&paired(one)) == sorted(&paired(other)),
             Rule::Scan => match (complete(one), complete(other)) {
                 (Some(one), Some(other)) => sorted(one) == sorted(other),
-                _ => discriminant(one) == discriminant(other),
+                _ => has_same_type,
             },
             Rule::Times(most) => are_near(one, other, most),
             Rule::Clocks => without_clocks(one) == without_clocks(other),
-            Rule::Random => discriminant(one) == discriminant(other) && length(one) == length(other),
-            Rule::Type => discriminant(one) == discriminant(other),
+            Rule::Random => has_same_type && lengths(one) == lengths(other),
+            Rule::Type => has_same_type,
         }
     }
 }
@@ -178,14 +180,6 @@ fn without_clocks(reply: &Reply) -> Reply {
     }
 }
 
-fn length(reply: &Reply) -> usize {
-    match reply {
-        Reply::Array(items) | Reply::Set(items) => items.len(),
-        Reply::Map(pairs) => pairs.len(),
-        _ => 1,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -198,52 +192,37 @@ mod tests {
         Reply::Array(items.iter().map(|item| bulk(item)).collect())
     }
 
-    fn rule(command: &str) -> Rule {
-        Rule::of(command, &[])
-    }
-
     #[test]
-    fn only_sets_have_no_order() {
-        let one = list(&["a", "b"]);
-        let other = list(&["b", "a"]);
-        assert!(rule("smembers").are_alike(&one, &other));
-        assert!(!rule("lrange").are_alike(&one, &other));
-        let one = list(&["a", "1", "b", "2"]);
-        let other = list(&["b", "2", "a", "1"]);
-        assert!(rule("hgetall").are_alike(&one, &other));
-        assert!(!rule("hgetall").are_alike(&one, &list(&["a", "2", "b", "1"])));
-    }
-
-    #[test]
-    fn a_part_of_a_scan_says_nothing() {
+    fn each_command_tolerates_only_the_differences_of_its_rule() {
         let scan = |cursor: &str, items: &[&str]| Reply::Array(vec![bulk(cursor), list(items)]);
-        assert!(rule("sscan").are_alike(&scan("0", &["a", "b"]), &scan("0", &["b", "a"])));
-        assert!(rule("sscan").are_alike(&scan("5", &["a"]), &scan("0", &["b", "a"])));
-        assert!(!rule("sscan").are_alike(&scan("0", &["a"]), &scan("0", &["b", "a"])));
-    }
-
-    #[test]
-    fn times_may_differ_a_little_and_signs_may_not() {
-        let ttl = |one, other| rule("ttl").are_alike(&Reply::Int(one), &Reply::Int(other));
-        assert!(ttl(1000, 999) && !ttl(1000, 900));
-        assert!(!ttl(-1, -2) && !ttl(-2, 1000));
-        let pending = |time| Reply::Array(vec![bulk("1-1"), bulk("alice"), Reply::Int(time), Reply::Int(1)]);
-        assert!(rule("xpending").are_alike(&Reply::Array(vec![pending(3)]), &Reply::Array(vec![pending(5)])));
-    }
-
-    #[test]
-    fn errors_are_compared_without_the_script_that_they_name() {
-        let error = |text: &str| Reply::Error(text.as_bytes().to_vec());
-        let one = error("ERR x script: on @user_script:1.");
-        let other = error("ERR x script: f, on @user_script:1.");
-        assert!(rule("info").are_alike(&one, &other));
-        assert!(!rule("info").are_alike(&error("ERR x"), &error("ERR y")));
-        assert!(!rule("info").are_alike(&error("ERR x"), &bulk("ERR x")));
+        let entry = |time| Reply::Array(vec![bulk("1-1"), bulk("alice"), Reply::Int(time), Reply::Int(1)]);
+        let error = |text: &str| Reply::Error(text.into());
+        for (command, one, other, are_alike) in [
+            ("smembers", list(&["a", "b"]), list(&["b", "a"]), true),
+            ("lrange", list(&["a", "b"]), list(&["b", "a"]), false),
+            ("hgetall", list(&["a", "1", "b", "2"]), list(&["b", "2", "a", "1"]), true),
+            ("hgetall", list(&["a", "1", "b", "2"]), list(&["a", "2", "b", "1"]), false),
+            ("sscan", scan("0", &["a", "b"]), scan("0", &["b", "a"]), true),
+            ("sscan", scan("5", &["a"]), scan("0", &["b", "a"]), true),
+            ("sscan", scan("0", &["a"]), scan("0", &["b", "a"]), false),
+            ("srandmember", list(&["a"]), list(&["b"]), true),
+            ("srandmember", list(&["a"]), list(&[]), false),
+            ("ttl", Reply::Int(1000), Reply::Int(999), true),
+            ("ttl", Reply::Int(1000), Reply::Int(900), false),
+            ("ttl", Reply::Int(-1), Reply::Int(-2), false),
+            ("ttl", Reply::Int(-2), Reply::Int(1000), false),
+            ("xpending", Reply::Array(vec![entry(3)]), Reply::Array(vec![entry(5)]), true),
+            ("info", error("ERR x script: on @user_script:1."), error("ERR x script: f, on @user_script:1."), true),
+            ("info", error("ERR x"), error("ERR y"), false),
+            ("info", error("ERR x"), bulk("ERR x"), false),
+        ] {
+            assert_eq!(Rule::of(command, &[]).are_alike(&one, &other), are_alike, "{command}: {one:?}, {other:?}");
+        }
     }
 
     #[test]
     fn each_reply_of_a_transaction_has_the_rule_of_its_command() {
-        let rules = [rule("smembers"), rule("lrange")];
+        let rules = ["smembers", "lrange"].map(|command| Rule::of(command, &[]));
         let replies = |first: &[&str], second: &[&str]| Reply::Array(vec![list(first), list(second)]);
         let one = replies(&["a", "b"], &["a", "b"]);
         assert!(are_all_alike(&rules, &one, &replies(&["b", "a"], &["a", "b"])));

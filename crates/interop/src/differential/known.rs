@@ -1,5 +1,8 @@
 //! The differences from both references that are deliberate. `docs/differences.md` describes them.
 
+use super::report::line;
+use super::requests::Request;
+
 /// A kind of difference.
 struct Known {
     /// Empty for all commands.
@@ -67,16 +70,10 @@ const fn by_reply(commands: &'static [&'static str], given: &'static str, why: &
 }
 
 /// Why Quorate gives this reply; `None` if the difference is not deliberate.
-pub(super) fn reason(
-    is_plain: bool,
-    command: &str,
-    request: &str,
-    expected: &str,
-    given: &str,
-) -> Option<&'static str> {
+pub(super) fn reason(is_plain: bool, request: &Request, expected: &str, given: &str) -> Option<&'static str> {
     let is_it = |known: &&Known| {
-        (known.commands.is_empty() || known.commands.contains(&command))
-            && request.to_uppercase().contains(known.request)
+        (known.commands.is_empty() || known.commands.contains(&&*request.command))
+            && line(request).to_uppercase().contains(known.request)
             && given.contains(known.given)
             && expected.contains(known.expected)
     };

@@ -9,8 +9,8 @@ use quorate_stdx::Rng;
 use super::replicas::READS;
 use super::report::shown;
 use super::requests::Requests;
-use super::values::{LETTERS, LIBRARY};
-use super::{OPTIONS, expect_success, syntax};
+use super::values::LETTERS;
+use super::{OPTIONS, clean, syntax};
 use crate::drawing::one_of;
 use crate::router::{pipeline, words};
 use crate::{Server, Talk};
@@ -55,9 +55,9 @@ pub fn compare_replays(rounds: usize, seed: u64) {
     let mut client = server.connect();
     let mut syntaxes = syntax::read(&server);
     syntaxes.retain(syntax::Syntax::is_data);
-    expect_success(&mut client, &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
-    expect_success(&mut client, &["FUNCTION", "LOAD", LIBRARY]);
-    expect_success(&mut client, &["RPUSH", "order", "1", "2"]);
+    clean(&mut client);
+    client.order("DEBUG SET-ACTIVE-EXPIRE 0");
+    client.must("RPUSH order 1 2");
     let mut run =
         Run { client, rng: Rng::new(!seed), requests: Requests::new(seed, syntaxes), passed: 0, past: vec![] };
     for round in 0..rounds {

@@ -9,7 +9,7 @@ use super::comparison::Rule;
 use super::report::{line, shown};
 use super::requests::{Request, Requests};
 use super::values::LETTERS;
-use super::{CLEAN, OPTIONS, expect_success, syntax};
+use super::{OPTIONS, clean, syntax};
 use crate::router::{pipeline, words};
 use crate::{Make, Server, Talk, await_that};
 
@@ -39,10 +39,9 @@ pub(super) const READS: &[(&str, Rule)] = &[
 /// # Panics
 /// If the replica of Quorate differs, or needs a second full sync.
 pub fn compare_replicas(make: Make, count: usize, seed: u64) -> Option<()> {
-    let primary = Server::of(make, &[OPTIONS, &["--repl-diskless-sync-delay", "0"]].concat())?;
-    let port = primary.port().to_string();
-    let options = [OPTIONS, &["--replicaof", "127.0.0.1", &port]].concat();
-    let servers = [primary, Server::of(make, &options)?, Server::start(&options)];
+    let [primary, theirs] = Server::pair(make, OPTIONS)?;
+    let ours = Server::start(&[OPTIONS, &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
+    let servers = [primary, theirs, ours];
     let mut clients = servers.each_ref().map(Server::connect);
     // Without another reference, all commands have the same weight.
     let syntaxes = syntax::of_data(&servers[0], &servers[0], &servers[2]);
@@ -50,9 +49,7 @@ pub fn compare_replicas(make: Make, count: usize, seed: u64) -> Option<()> {
     let mut past = Vec::new();
     for round in 0..count / ROUND {
         if round % ROUNDS == 0 {
-            for words in CLEAN {
-                expect_success(&mut clients[0], words);
-            }
+            clean(&mut clients[0]);
             past.clear();
         }
         for request in std::iter::repeat_with(|| requests.draw(false)).take(ROUND) {

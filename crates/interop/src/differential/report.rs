@@ -34,16 +34,12 @@ pub struct Report {
 #[derive(Debug)]
 pub struct Difference {
     /// How many were found of this kind.
-    pub count: usize,
-    pub command: String,
+    count: usize,
+    command: String,
     /// Why it is deliberate; `None` if it is not.
     pub reason: Option<&'static str>,
-    /// Earlier requests with the same keys, and the request itself; for EXEC, its transaction.
-    pub requests: Vec<String>,
-    /// The reply of the references.
-    pub expected: String,
-    /// Quorate's reply.
-    pub given: String,
+    /// Earlier requests with the same keys, the request itself or the transaction of EXEC, and both replies.
+    example: String,
     /// Differences with the same command and the same outlines are of one kind.
     outlines: [String; 2],
 }
@@ -79,37 +75,26 @@ impl Report {
         requests.reverse();
         requests.extend(subjects().map(line));
         let given = given.map_or_else(|| "no reply".to_owned(), shown);
-        let command = request.command.clone();
         let expected = shown(expected);
-        let reason = known::reason(self.is_of_plain_port, &command, &line(request), &expected, &given);
-        self.differences.push(Difference { count: 1, command, reason, requests, expected, given, outlines });
+        let reason = known::reason(self.is_of_plain_port, request, &expected, &given);
+        let example =
+            format!("    {}\n        references: {expected}\n        Quorate:    {given}", requests.join("\n    "));
+        self.differences.push(Difference { count: 1, command: request.command.clone(), reason, example, outlines });
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let agreed = self.agreed;
-        let replies = self.replies;
+        let Report { agreed, replies, .. } = self;
         let percent = self.share() * 100.0;
         write!(
             f,
             "the references agree on {agreed} of {replies} replies, and Quorate agrees with them on {percent:.3} % of these"
         )?;
-        for difference in &self.differences {
-            write!(f, "\n{difference}")?;
+        for Difference { count, command, reason, example, .. } in &self.differences {
+            writeln!(f, "\n{count} x {command}: {}\n{example}", reason.unwrap_or("not documented"))?;
         }
         Ok(())
-    }
-}
-
-impl fmt::Display for Difference {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{} x {}: {}", self.count, self.command, self.reason.unwrap_or("not documented"))?;
-        for request in &self.requests {
-            writeln!(f, "    {request}")?;
-        }
-        writeln!(f, "        references: {}", self.expected)?;
-        writeln!(f, "        Quorate:    {}", self.given)
     }
 }
 
@@ -122,12 +107,7 @@ fn outline(reply: &Reply) -> String {
             String::from_utf8_lossy(&text[..end]).into_owned()
         }
         Reply::Simple(text) => String::from_utf8_lossy(text).into_owned(),
-        Reply::Int(_) => "number".to_owned(),
-        Reply::Array(_) => "array".to_owned(),
-        Reply::Map(_) => "map".to_owned(),
-        Reply::Set(_) => "set".to_owned(),
-        Reply::Null => "null".to_owned(),
-        _ => "value".to_owned(),
+        other => format!("{:?}", std::mem::discriminant(other)),
     }
 }
 
@@ -143,10 +123,7 @@ pub(super) fn line(request: &Request) -> String {
 
 pub(super) fn shown(reply: &Reply) -> String {
     let text = whole(reply);
-    match text.char_indices().nth(LONGEST).map(|(end, _)| end) {
-        Some(end) => format!("{}...", &text[..end]),
-        None => text,
-    }
+    if text.chars().count() > LONGEST { format!("{text:.LONGEST$}...") } else { text }
 }
 
 fn whole(reply: &Reply) -> String {
@@ -189,9 +166,11 @@ mod tests {
         let wrong = Reply::Error(b"ERR no such thing as 'b'".to_vec());
         report.add(&request("srem", "SREM t1 b"), &past, &Reply::Int(0), Some(&wrong));
         assert_eq!(report.differences.len(), 1);
-        assert_eq!((report.differences[0].count, report.differences[0].requests.len()), (2, 2));
         let text = report.to_string();
-        assert!(text.contains("\n2 x srem: not documented\n    SADD t1 a\n    SREM t1 a\n"), "{text}");
+        assert!(
+            text.contains("\n2 x srem: not documented\n    SADD t1 a\n    SREM t1 a\n        references"),
+            "{text}"
+        );
         assert!(text.contains("on 99.800 % of these\n"), "{text}");
     }
 }
