@@ -17,14 +17,11 @@ mod locks;
 mod redis_rs;
 
 use std::io::Write as _;
-use std::net::{Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use quorate_interop::peers::{BackgroundWriter, node, python};
-use quorate_interop::{Hosts, Talk, Traffic, await_that, connect, fake, items, localhost, shown, try_ask};
+use quorate_interop::{Hosts, Shared, Talk, Traffic, await_that, connect, fake, items, kubernetes, localhost, try_ask};
 use redis::{ConnectionLike, RedisResult};
 
 const PAGES: &str =
@@ -185,20 +182,12 @@ impl RustClient<'_> {
 }
 
 /// Starts a proxy that leads each new connection to the port in `target`. Returns its own port.
-fn proxy(target: Arc<AtomicU16>) -> u16 {
+fn proxy(target: Shared<u16>) -> u16 {
     let (listener, address) = fake::listen();
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
-            let Ok(server) = TcpStream::connect(localhost(target.load(Ordering::Relaxed))) else {
-                continue;
-            };
-            for (mut from, mut to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
-                std::thread::spawn(move || {
-                    // Either side may end at any time.
-                    let _ = std::io::copy(&mut from, &mut to);
-                    let _ = to.shutdown(Shutdown::Both);
-                });
-            }
+            let server = localhost(target.get());
+            std::thread::spawn(move || kubernetes::relay(&client, server));
         }
     });
     address.port()
@@ -217,8 +206,8 @@ fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
     let local = Hosts::up("replication --durable");
     let primary = local.first_port();
     let replicas = [local.first_port() + 1, local.first_port() + 2];
-    let target = Arc::new(AtomicU16::new(primary));
-    outlast(&local, "primary", &[proxy(Arc::clone(&target))], |logs| {
+    let target = Shared::from(primary);
+    outlast(&local, "primary", &[proxy(target.clone())], |logs| {
         // Writes that are under way end with UNCOMMITTED, and later ones with NOREPLICAS.
         for port in &replicas {
             chaos(&local, "pause", *port);
@@ -233,7 +222,7 @@ fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
         chaos(&local, "kill", primary);
         let best = replicas.into_iter().max_by_key(|port| figure(*port, "slave_repl_offset")).unwrap();
         connect(best).order("REPLICAOF NO ONE");
-        target.store(best, Ordering::Relaxed);
+        *target.lock() = best;
     });
 }
 
@@ -241,9 +230,8 @@ fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
 fn under_sentinels_the_code_outlasts_a_failover() {
     let local = Hosts::up("sentinel --durable");
     outlast(&local, "sentinels", &[1000, 1001, 1002].map(|offset| local.first_port() + offset), |_| {
-        let primary =
-            items(&connect(local.first_port() + 1000).reply("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"))[1].clone();
-        chaos(&local, "kill", shown(&primary).parse().unwrap());
+        let named = connect(local.first_port() + 1000).reply("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster");
+        chaos(&local, "kill", items(&named)[1].text().parse().unwrap());
     });
 }
 

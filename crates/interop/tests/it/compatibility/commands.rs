@@ -196,10 +196,8 @@ fn the_keys_of_a_whole_command_are_found_as_newer_servers_find_them() {
 #[test]
 fn blocking_commands_do_not_wait_in_scripts() {
     let server = Server::start(&[]);
-    let mut client = server.connect();
-    let blocking_calls =
-        ["'BLPOP', 'x', 0", "'BRPOPLPUSH', 'x', 'y', 0", "'BLMOVE', 'x', 'y', 'LEFT', 'LEFT', 0", "'BZPOPMIN', 'x', 0"];
-    for call in blocking_calls {
-        assert_eq!(client.call(&["EVAL", &format!("return redis.call({call})"), "0"]).unwrap(), Reply::Null, "{call}");
+    for call in ["BLPOP x 0", "BRPOPLPUSH x y 0", "BLMOVE x y LEFT LEFT 0", "BZPOPMIN x 0"] {
+        let request = format!("EVAL return(redis.call(unpack(ARGV))) 0 {call}");
+        assert_eq!(server.connect().reply(&request), Reply::Null, "{call}");
     }
 }

@@ -49,11 +49,6 @@ fn missing(list: &str, lines: &str, mut works: impl FnMut(&str) -> bool) -> Vec<
     lines.lines().filter(|line| !works(line)).map(|line| format!("{list}: {line}")).collect()
 }
 
-/// Runs the program under this name.
-fn run(name: &str, line: &str) -> Ran {
-    Ran::of(quorate(line).arg0(name))
-}
-
 /// Whether a help text lists an option. Two spaces separate the names of an option from its description.
 fn lists(help: &str, option: &str) -> bool {
     let mut lines = help.lines().filter_map(|line| line.trim_start().split("  ").next());
@@ -145,7 +140,7 @@ impl Deployment {
         let [syncing, mut loading] =
             ["", "key-load-delay 100000000"].map(|lines| Server::configured(Make::Ours, lines));
         self.primary.ask("CONFIG SET rdb-key-save-delay 100000000");
-        syncing.ask(&format!("REPLICAOF 127.0.0.1 {}", self.primary.port()));
+        syncing.ask(&self.primary.replicaof());
         loading.order("SET key value; SAVE");
         loading.spawn();
         syncing.await_info("master_sync_in_progress", "1");
@@ -210,7 +205,7 @@ fn every_released_name_still_works() {
     let json = all.json(&watcher);
     let info = all.info();
     let commands = commands(&all.primary);
-    let runs = |line: &str| line.split_once(' ').is_some_and(|(name, words)| run(name, words).is_ok());
+    let runs = |line: &str| line.split_once(' ').is_some_and(|(name, rest)| Ran::of(quorate(rest).arg0(name)).is_ok());
     let is_known = |line: &str| !all.sentinel.ask_words(&Vec::from_iter(line.split(' '))).starts_with("ERR unknown");
     let answers = |line: &str| {
         let (place, route) = line.split_once(' ').unwrap();

@@ -1,11 +1,10 @@
 //! Installs the Debian package in a container, and runs its units under real systemd.
 
-use std::path::Path;
-
 use quorate_interop::systemd::Container;
 use quorate_interop::{
     Server, Talk as _, await_data, await_that, build_package, connect, http, localhost, peers, try_ask,
 };
+use tempfile::TempDir;
 
 const UNITS: &str = "quorate@main quorate@second quorate-sentinel@watch quorate@left quorate@right quorate-dashboard";
 
@@ -73,17 +72,17 @@ fn restart_primary(container: &Container, unit: &str, [primary, replica]: [u16; 
     await_data("the new primary has the write", || ask(replica, "GET key") == "value");
 }
 
-/// Boots a container that has the package in `/media`.
-fn boot(place: &Path) -> Option<Container> {
-    let container = peers::has_program("dpkg-deb").then(|| Container::boot(place))??;
-    build_package(place);
-    Some(container)
+/// Boots a container that has the package in `/media`. That directory must outlast it.
+fn boot() -> Option<(TempDir, Container)> {
+    let place = tempfile::tempdir().unwrap();
+    let container = peers::has_program("dpkg-deb").then(|| Container::boot(place.path()))??;
+    build_package(place.path());
+    Some((place, container))
 }
 
 #[test]
 fn without_systemd_the_package_is_installed_runs_as_its_user_and_is_purged_except_for_the_data() {
-    let place = tempfile::tempdir().unwrap();
-    let Some(container) = boot(place.path()) else { return };
+    let Some((_place, container)) = boot() else { return };
     // By this directory, programs know that systemd runs.
     let said = container.run(&format!("rm -r /run/systemd/system; {INSTALL}"));
     assert!(said.contains("systemctl enable --now quorate@main"), "it must tell how to start a server: {said}");
@@ -102,8 +101,7 @@ fn without_systemd_the_package_is_installed_runs_as_its_user_and_is_purged_excep
 
 #[test]
 fn the_units_of_the_installed_package_rewrite_their_files_fail_over_and_restart() {
-    let place = tempfile::tempdir().unwrap();
-    let Some(container) = boot(place.path()) else { return };
+    let Some((_place, container)) = boot() else { return };
     container.run(INSTALL);
     container.run(CONFIGURE);
     container.run("systemctl enable --now quorate@main quorate@second");
@@ -145,8 +143,7 @@ fn the_units_of_the_installed_package_rewrite_their_files_fail_over_and_restart(
 
 #[test]
 fn the_units_of_a_backup_and_of_links_resume_after_a_kill_and_stop_without_loss() {
-    let place = tempfile::tempdir().unwrap();
-    let Some(container) = boot(place.path()) else { return };
+    let Some((_place, container)) = boot() else { return };
     container.run(INSTALL);
     container.run(CONFIGURE_SITES);
     container.within(|| {

@@ -7,12 +7,9 @@ use quorate_values::Listpack;
 
 use super::must;
 
-/// A server that keeps large hashes in listpacks, and dumps them uncompressed.
-fn oracle() -> Option<Server> {
-    let server = Server::of(Make::Redis, &[])?;
-    server.order("CONFIG SET rdbcompression no hash-max-listpack-entries 100000 hash-max-listpack-value 1000000");
-    Some(server)
-}
+/// With these options, a server keeps large hashes in listpacks, and dumps them uncompressed.
+const ORACLE: &[&str] =
+    &["--rdbcompression", "no", "--hash-max-listpack-entries", "100000", "--hash-max-listpack-value", "1000000"];
 
 /// The listpack in a DUMP payload. `prefix` is the part before it: the type byte, and for a list two more numbers.
 fn dumped(client: &mut Client, key: &str, prefix: &[u8]) -> Vec<u8> {
@@ -44,7 +41,7 @@ fn element(rng: &mut Rng, longest: u64) -> Vec<u8> {
 
 #[test]
 fn a_hash_changed_in_the_same_way_has_the_same_bytes() {
-    let Some(redis) = oracle() else { return };
+    let Some(redis) = Server::of(Make::Redis, ORACLE) else { return };
     let client = &mut redis.connect();
     for seed in 0..30 {
         let mut rng = Rng::new(seed);
@@ -76,7 +73,7 @@ fn a_hash_changed_in_the_same_way_has_the_same_bytes() {
 
 #[test]
 fn a_list_changed_in_the_same_way_has_the_same_bytes() {
-    let Some(redis) = oracle() else { return };
+    let Some(redis) = Server::of(Make::Redis, ORACLE) else { return };
     let client = &mut redis.connect();
     for seed in 0..30 {
         let mut rng = Rng::new(seed);
