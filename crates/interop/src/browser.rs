@@ -103,19 +103,21 @@ impl Browser {
         self.tell("/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    /// Waits until a script returns a true value, and returns how long that took.
+    /// Waits until a script returns a true value, and returns that value.
     ///
     /// # Panics
     /// If that takes more than 90 s. The message contains the text of the page.
-    pub fn await_that(&self, script: &str) -> Duration {
+    pub fn await_that(&self, script: &str) -> Value {
         let start = Instant::now();
-        let falsy = [Value::Null, json!(false), json!(""), json!(0)];
-        while falsy.contains(&self.run(script)) {
+        loop {
+            let value = self.run(script);
+            if ![Value::Null, json!(false), json!(""), json!(0)].contains(&value) {
+                return value;
+            }
             let page = || self.run("return document.body.innerText");
             assert_in_time!(start.elapsed() < 3 * TIMEOUT, "timed out after 90 s waiting for {script}\n{}", page());
             std::thread::park_timeout(POLL);
         }
-        start.elapsed()
     }
 
     /// Saves a screenshot of the page as PNG, if `UPDATE_DOCS` is set. No test looks at it.

@@ -10,10 +10,12 @@ mod top;
 mod views;
 
 use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_interop::browser::Browser;
 use quorate_interop::certificates::Authority;
-use quorate_interop::cluster::slot;
+use quorate_interop::cluster::{shares, slot};
 use quorate_interop::dashboard::{Dashboard, TOKEN};
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{
@@ -32,8 +34,9 @@ fn remove_dead_node(browser: &Browser, dashboard: &Dashboard, killed: SocketAddr
 }
 
 fn confirm(browser: &Browser) -> u64 {
-    browser.await_that("return document.querySelector('#token') || document.querySelector('#confirm')");
-    if browser.run("return document.querySelector('#token') !== null") == true {
+    if browser.await_that("return (document.querySelector('#token') ?? document.querySelector('#confirm'))?.id")
+        == "token"
+    {
         browser.submit("#token", TOKEN);
     }
     browser.await_that("return document.querySelector('#confirm')");
@@ -59,8 +62,7 @@ fn follow_a_cluster(make: Make) {
     browser.examine(&format!("{make:?}-cluster.png"));
 
     let killed = nodes.remove(1).address();
-    let seen = browser.await_that("return document.querySelector('#verdict').textContent !== 'healthy'");
-    println!("a kill is on the page after {} ms", seen.as_millis());
+    browser.await_that("return document.querySelector('#verdict').textContent !== 'healthy'");
     browser.await_that("return document.querySelector('#table tr.down .old')");
     browser.click(".explain");
     browser.await_that("return document.querySelectorAll('.steps li').length >= 2");
@@ -99,6 +101,7 @@ fn follow_a_cluster(make: Make) {
 tests! {
     a_real_cluster_is_followed_through_a_kill_and_a_rebalance => follow_a_cluster(Make::Redis);
     our_cluster_is_followed_through_a_kill_and_a_rebalance => follow_a_cluster(Make::Ours);
+    slots_of_real_nodes_move_key_by_key => rebalance_servers(Make::Redis, "key by key");
 }
 
 #[test]
@@ -140,61 +143,91 @@ fn strangers_can_neither_read_nor_act() {
         assert_eq!(dashboard.post(path, &json!({}), &format!("{kind}{origin}")).0, 401, "{path}");
         assert_eq!(dashboard.post(path, &json!({}), &format!("{kind}{token}")).0, 403, "{path}");
     }
-    let all = format!("{kind}{origin}{token}");
-    assert_eq!(dashboard.post("/api/perform", &json!({ "plan": 1 }), &all).0, 409);
-    assert_eq!(dashboard.post("/api/plan", &json!({ "wish": "x".repeat(10_000) }), &all).0, 409);
+    assert_eq!(dashboard.order("/api/perform", &json!({ "plan": 1 })).0, 409);
+    assert_eq!(dashboard.order("/api/plan", &json!({ "wish": "x".repeat(10_000) })).0, 409);
     let dashboard = Dashboard::watch(&[server.address()], &[]);
-    let origin = format!("Origin: http://127.0.0.1:{}\r\n", dashboard.port());
     for path in ["/api/plan", "/api/keys", "/api/command", "/api/slowlog"] {
-        assert_eq!(dashboard.post(path, &wish, &format!("{kind}{origin}{token}")).0, 403, "{path}");
+        assert_eq!(dashboard.order(path, &wish).0, 403, "{path}");
     }
 }
 
-/// The reply of node `own` in a cluster of 100 shards, each with a primary and a replica.
-fn play_node(own: usize, ports: &[u16], words: &[String]) -> String {
-    if words[0] == "INFO" {
-        let role = match own % 2 {
-            0 => format!(
-                "role:master\r\nmaster_repl_offset:1000000\r\nslave0:ip=127.0.0.1,port={},state=online,offset={},lag=0",
-                ports[own + 1],
-                1_000_000 - own
-            ),
-            _ => format!(
-                "role:slave\r\nmaster_host:127.0.0.1\r\nmaster_port:{}\r\nmaster_link_status:up",
-                ports[own - 1]
-            ),
-        };
-        let rate = 1000 + own;
-        return format!(
-            "redis_version:7.0.15\r\nredis_mode:cluster\r\nrun_id:{own}\r\n{role}\r\ninstantaneous_ops_per_sec:{rate}\r\n"
-        );
-    }
-    if words[1] == "INFO" {
-        return "cluster_state:ok\r\ncluster_slots_assigned:16384\r\ncluster_current_epoch:7\r\n".to_owned();
-    }
-    let line = |(index, port): (usize, &u16)| {
-        let myself = if index == own { "myself," } else { "" };
-        let shard = index / 2;
-        let first = shard * 16384 / 100;
-        let last = (shard + 1) * 16384 / 100 - 1;
-        match index % 2 {
-            0 => format!("{index:040} 127.0.0.1:{port}@1 {myself}master - 0 0 {shard} connected {first}-{last}\n"),
-            _ => format!("{index:040} 127.0.0.1:{port}@1 {myself}slave {:040} 0 0 {shard} connected\n", index - 1),
+/// A cluster of fake nodes, whose first ones are dead. So many real ones would need the machine for themselves.
+struct Played {
+    ports: Vec<u16>,
+    shard_size: usize,
+    dead_count: AtomicUsize,
+}
+
+impl Played {
+    /// `fields` returns the INFO of a node besides its role, with a space between the fields.
+    fn start(shards: usize, shard_size: usize, fields: fn(&Played, usize) -> String) -> Arc<Played> {
+        let listeners = Vec::from_iter((0..shards * shard_size).map(|_| fake::listen()));
+        let ports = listeners.iter().map(|(_, address)| address.port()).collect();
+        let played = Arc::new(Played { ports, shard_size, dead_count: AtomicUsize::new(0) });
+        for (own, (listener, _)) in listeners.into_iter().enumerate() {
+            let played = Arc::clone(&played);
+            fake::serve(listener, move |words, caller| match (words[0].as_str(), words.get(1).map(String::as_str)) {
+                _ if played.is_dead(own) => caller.close(),
+                ("INFO", _) => caller.send_bulk(&played.info(own, &fields(&played, own))),
+                (_, Some("NODES")) => caller.send_bulk(&played.view(own)),
+                _ if played.is_dead(1) => caller.send_bulk("cluster_state:fail"),
+                _ => caller.send_bulk("cluster_state:ok\r\ncluster_slots_assigned:16384\r\ncluster_current_epoch:7"),
+            });
         }
-    };
-    ports.iter().enumerate().map(line).collect()
+        played
+    }
+
+    fn is_dead(&self, host: usize) -> bool {
+        host < self.dead_count.load(Ordering::Relaxed)
+    }
+
+    /// The second host replaces the first, and has no successor.
+    fn primary_of(&self, host: usize) -> usize {
+        if host < self.shard_size && self.is_dead(0) { 1 } else { host - host % self.shard_size }
+    }
+
+    fn info(&self, own: usize, fields: &str) -> String {
+        let primary = self.primary_of(own);
+        let link = if self.is_dead(primary) { "down" } else { "up" };
+        let replica =
+            format!("slave master_host:127.0.0.1 master_port:{} master_link_status:{link}", self.ports[primary]);
+        let role = if own == primary { "master" } else { &replica };
+        format!("redis_mode:cluster run_id:{own} role:{role} {fields}").replace(' ', "\r\n")
+    }
+
+    /// The reply of a node to CLUSTER NODES.
+    fn view(&self, own: usize) -> String {
+        let shares = shares(self.ports.len() / self.shard_size);
+        let line = |(host, port): (usize, &u16)| {
+            let myself = if host == own { "myself," } else { "" };
+            let fail = if self.is_dead(host) { ",fail" } else { "" };
+            let slots = shares[host / self.shard_size].replace(' ', "-");
+            let part = match self.primary_of(host) {
+                primary if host < primary => format!("master{fail} - 0 0 0 connected"),
+                primary if host > primary => format!("slave{fail} {primary:040} 0 0 {} connected", primary + 1),
+                _ => format!("master{fail} - 0 0 {} connected {slots}", host + 1),
+            };
+            format!("{host:040} 127.0.0.1:{port}@1 {myself}{part}\n")
+        };
+        self.ports.iter().enumerate().map(line).collect()
+    }
+}
+
+/// The INFO of a busy Redis in a shard of two nodes.
+fn info_of_redis(cluster: &Played, own: usize) -> String {
+    let mut fields = format!("redis_version:7.0.15 instantaneous_ops_per_sec:{}", 1000 + own);
+    if own == cluster.primary_of(own) {
+        let replica = format!("port={},state=online,offset={},lag=0", cluster.ports[own + 1], 1_000_000 - own);
+        fields += &format!(" master_repl_offset:1000000 slave0:ip=127.0.0.1,{replica}");
+    }
+    fields
 }
 
 #[test]
 fn two_hundred_nodes_are_drawn_fast_enough() {
     let Some(browser) = Browser::start_animated(1440, 1100) else { return };
-    let (listeners, ports): (Vec<_>, Vec<_>) =
-        (0..200).map(|_| fake::listen()).map(|(listener, at)| (listener, at.port())).unzip();
-    for (own, listener) in listeners.into_iter().enumerate() {
-        let ports = ports.clone();
-        fake::serve(listener, move |words, caller| caller.send_bulk(&play_node(own, &ports, words)));
-    }
-    let dashboard = Dashboard::watch(&[localhost(ports[0])], &[]);
+    let cluster = Played::start(100, 2, info_of_redis);
+    let dashboard = Dashboard::watch(&[localhost(cluster.ports[0])], &[]);
     browser.open(&dashboard.url());
     browser.await_count("#copies .host", 200);
     browser.await_count("#table tbody tr", 200);
@@ -318,11 +351,6 @@ fn slots_move_as_a_whole_between_our_nodes_and_another_node_joins() {
     let Some(nodes) = rebalance_servers(Make::Ours, "as a whole") else { return };
     assert_eq!(nodes[1].migrations().len(), 1);
     status::add_a_node(&nodes);
-}
-
-#[test]
-fn slots_of_real_nodes_move_key_by_key() {
-    rebalance_servers(Make::Redis, "key by key");
 }
 
 #[test]

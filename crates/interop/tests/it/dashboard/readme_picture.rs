@@ -8,10 +8,8 @@ use super::views::{await_points, load};
 
 /// Waits for a host with this part, and returns its name.
 fn name_of(browser: &Browser, part: &str) -> String {
-    browser.await_that(&format!(
-        "return window.found = document.querySelector('.host[data-part={part}] .name')?.textContent"
-    ));
-    browser.run("return window.found").as_str().unwrap().to_owned()
+    let script = format!("return document.querySelector('.host[data-part={part}] .name')?.textContent");
+    browser.await_that(&script).as_str().unwrap().to_owned()
 }
 
 /// Waits until the answers and all three hosts are visible without scrolling, at both widths.

@@ -3,12 +3,13 @@
 //! With `UPDATE_DOCS=1`, the screenshots are saved in `target/dashboard`.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::Dashboard;
-use quorate_interop::{Hosts, await_result, fake, free_port, is_measurement, localhost, skip_unless};
+use quorate_interop::{Hosts, await_result, free_port, is_measurement, localhost, skip_unless};
+
+use super::Played;
 
 const ZONES: [&str; 3] = ["eu-a", "eu-b", "eu-c"];
 const SURVIVES: &str = "#survival .word";
@@ -66,68 +67,24 @@ fn one_shard_is_shown_healthy_degraded_and_down() {
     assert_eq!(browser.console_errors(), [""; 0]);
 }
 
-/// A store with six shards of three hosts, whose first hosts are dead. So many real ones would need the machine for themselves.
-struct Played {
-    ports: Vec<u16>,
-    dead_count: AtomicUsize,
-}
-
-impl Played {
-    fn is_dead(&self, host: usize) -> bool {
-        host < self.dead_count.load(Ordering::Relaxed)
-    }
-
-    /// The second host replaces the first, and has no successor.
-    fn primary_of(&self, host: usize) -> usize {
-        if host < 3 && self.is_dead(0) { 1 } else { host / 3 * 3 }
-    }
-
-    fn info(&self, own: usize) -> String {
-        let primary = self.primary_of(own);
-        let mut fields = format!(
-            "quorate_version:1 redis_mode:cluster run_id:{own} cluster_vote:always cluster_profile:1 db0:keys=50 \
-             availability_zone:{} used_memory:{} maxmemory:{} disk_total_bytes:{} disk_free_bytes:{} ",
-            ZONES[(own + own / 3) % 3],
-            (300 + 20 * primary) << 20,
-            1 << 30,
-            20_u64 << 30,
-            14_u64 << 30
-        );
-        if own == primary {
-            fields += "role:master";
-            for member in (own / 3 * 3..own / 3 * 3 + 3).filter(|member| !self.is_dead(*member)) {
-                fields += &format!(" sync_repl_member{member}:ip=127.0.0.1,port={}", self.ports[member]);
-            }
-        } else {
-            let link = if self.is_dead(primary) { "down" } else { "up" };
-            fields += &format!("role:slave master_host:127.0.0.1 master_port:{} ", self.ports[primary]);
-            fields += &format!("master_link_status:{link}");
-        }
-        fields.replace(' ', "\r\n")
-    }
-
-    fn member(&self, own: usize, host: usize) -> String {
-        let myself = if host == own { "myself," } else { "" };
-        let fail = if self.is_dead(host) { ",fail" } else { "" };
-        let primary = self.primary_of(host);
-        let slots = format!("{}-{}", host / 3 * 16384 / 6, (host / 3 + 1) * 16384 / 6 - 1);
-        let part = match host.cmp(&primary) {
-            std::cmp::Ordering::Less => format!("master{fail} - 0 0 0 connected"),
-            std::cmp::Ordering::Equal => format!("master{fail} - 0 0 1 connected {slots}"),
-            std::cmp::Ordering::Greater => format!("slave{fail} {primary:040} 0 0 1 connected"),
-        };
-        format!("{host:040} 127.0.0.1:{}@1 {myself}{part}\n", self.ports[host])
-    }
-
-    fn answer(&self, own: usize, words: &[String], caller: &mut fake::Caller) {
-        match (words[0].as_str(), words.get(1).map(String::as_str)) {
-            _ if self.is_dead(own) => caller.close(),
-            ("INFO", _) => caller.send_bulk(&self.info(own)),
-            (_, Some("NODES")) => caller.send_bulk(&String::from_iter((0..18).map(|host| self.member(own, host)))),
-            _ if self.is_dead(1) => caller.send_bulk("cluster_state:fail"),
-            _ => caller.send_bulk("cluster_state:ok"),
+/// The INFO of a host in a store with shards of three hosts.
+fn info_of_host(store: &Played, own: usize) -> String {
+    let primary = store.primary_of(own);
+    let mut fields = format!(
+        "quorate_version:1 cluster_vote:always cluster_profile:1 db0:keys=50 \
+         availability_zone:{} used_memory:{} maxmemory:{} disk_total_bytes:{} disk_free_bytes:{}",
+        ZONES[(own + own / 3) % 3],
+        (300 + 20 * primary) << 20,
+        1 << 30,
+        20_u64 << 30,
+        14_u64 << 30
+    );
+    if own == primary {
+        for member in (own / 3 * 3..own / 3 * 3 + 3).filter(|member| !store.is_dead(*member)) {
+            fields += &format!(" sync_repl_member{member}:ip=127.0.0.1,port={}", store.ports[member]);
         }
     }
+    fields
 }
 
 /// Shows six shards. The host at `port` is in the second zone. `strike` first kills a primary, and then leaves its shard without
@@ -151,13 +108,7 @@ fn show_six_shards(browser: &Browser, name: &str, seed: SocketAddr, port: u16, m
 #[test]
 fn six_shards_are_shown_by_zone_healthy_degraded_and_down() {
     let Some(browser) = Browser::start(1440, 1300) else { return };
-    let (listeners, ports): (Vec<_>, Vec<_>) =
-        (0..18).map(|_| fake::listen()).map(|(listener, at)| (listener, at.port())).unzip();
-    let store = Arc::new(Played { ports, dead_count: AtomicUsize::new(0) });
-    for (own, listener) in listeners.into_iter().enumerate() {
-        let store = Arc::clone(&store);
-        fake::serve(listener, move |words, caller| store.answer(own, words, caller));
-    }
+    let store = Played::start(6, 3, info_of_host);
     let strike = || 17 - store.dead_count.fetch_add(1, Ordering::Relaxed);
     show_six_shards(&browser, "six", localhost(store.ports[17]), store.ports[3], strike);
 }

@@ -107,8 +107,7 @@ fn the_balance_is_paused_read_and_limited_on_the_page() {
 #[test]
 fn a_durable_primary_shows_its_sync_set_and_the_delay_of_replies() {
     let Some(browser) = Browser::start(1440, 1100) else { return };
-    let primary = Server::configured(Make::Ours, "sync-replication yes");
-    let _replica = primary.replica("sync-replication yes");
+    let [primary, _replica] = Server::configured_pair("sync-replication yes");
     let dashboard = Dashboard::watch(&[primary.address()], &[]);
     dashboard.await_healthy(2);
     browser.open(&dashboard.url());

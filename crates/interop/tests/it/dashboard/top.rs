@@ -14,12 +14,16 @@ fn top(address: &str) -> Command {
 }
 
 #[test]
-fn a_deployment_is_shown_as_it_changes() {
-    let primary = Server::configured(Make::Ours, "");
-    let mut replica = primary.replica("");
+fn a_deployment_is_waited_for_and_shown_as_it_changes() {
+    let mut primary = Server::configured(Make::Ours, "");
+    primary.kill();
     let mut terminal = PseudoTerminal::start(&top(&primary.address().to_string()), STANDARD);
+    terminal.await_text("unreachable");
+    primary.restart();
     terminal.await_text("healthy");
+    let mut replica = primary.replica("");
     terminal.await_text("2 nodes, nothing is wrong");
+    terminal.await_text("healthy");
     terminal.await_text(&format!("   127.0.0.1:{}", replica.port()));
     primary.order("SET a 1");
     terminal.await_text(" 1 key ");
@@ -56,18 +60,6 @@ fn the_terminal_is_given_back_on_every_way_out() {
     // A wrong argument must be reported before the terminal changes.
     let terminal = PseudoTerminal::start(&top("nowhere"), STANDARD);
     assert_eq!(terminal.end().code(), Some(64));
-}
-
-#[test]
-fn nobody_to_watch_is_waited_for() {
-    let mut server = Server::configured(Make::Ours, "");
-    server.kill();
-    let mut terminal = PseudoTerminal::start(&top(&server.address().to_string()), STANDARD);
-    terminal.await_text("unreachable");
-    server.restart();
-    terminal.await_text("healthy");
-    terminal.press("q");
-    assert!(terminal.end().success());
 }
 
 #[test]
