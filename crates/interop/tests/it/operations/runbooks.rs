@@ -8,10 +8,11 @@ mod site;
 
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Make, assert_in_time, await_that, setting, side_by_side, skip_unless};
+use quorate_interop::harness::fault::Fault::{Kill, Pause};
+use quorate_interop::{Make, assert_in_time, await_that, setting, side_by_side, skip_unless, tests};
 use script::Step::*;
 use script::Strategy::{self, Cluster, Replicas, Sentinels};
-use script::{FAILURE_TIMEOUT, LOG, NO_FILES, Runbook, SNAPSHOTS, Step, TOLERANCE};
+use script::{FAILURE_TIMEOUT, LOG, NO_FILES, Runbook, SNAPSHOTS, Step, TOLERANCE, wait};
 use site::Site;
 
 /// A measurement ends after this time.
@@ -32,7 +33,7 @@ struct Outcome {
 fn play(runbook: &Runbook, make: Make) -> (Outcome, Site) {
     let mut site = Site::start(make, runbook);
     for step in &runbook.steps {
-        site.perform(*step);
+        site.perform(step);
     }
     let began = Instant::now();
     let down = time_until(began, || site.takes_last_write());
@@ -52,14 +53,10 @@ fn let_pass(time: Duration) {
     await_that("the time has passed", || began.elapsed() >= time);
 }
 
-fn pause(millis: u64) -> Step {
-    Pause(Duration::from_millis(millis))
-}
-
 #[test]
 fn a_stopped_primary_with_files_returns_as_the_primary() {
     for (strategy, persistence) in [(Sentinels, LOG), (Cluster, SNAPSHOTS)] {
-        let steps = vec![Write, Stop(0), pause(1000), TryWrite, Stop(1), Stop(2), Start(0)];
+        let steps = vec![Write, Stop(0), wait(1000), TryWrite, Stop(1), Stop(2), Start(0)];
         let (outcome, _site) = play(&Runbook::new(strategy, persistence, steps), Make::Ours);
         assert_eq!(outcome.lost.len(), 0, "{strategy:?}");
         assert_in_time!(outcome.down < FAILURE_TIMEOUT, "{strategy:?} waits for a timeout");
@@ -85,38 +82,57 @@ fn require_no_loss(strategies: &[Strategy], persistence: &'static str, steps: &[
     assert_eq!(require_no_timeout(strategies, persistence, steps), []);
 }
 
-#[test]
-fn a_restored_directory_and_a_foreign_dump_in_a_new_one_stay() {
-    let steps = [Write, BackUp, BackUpDirectory, Flush, Write, Stop(0), RestoreDirectory, ExpectBackup, Start(0)];
-    require_no_loss(BOTH, SNAPSHOTS, &steps);
-    let steps = [Write, FetchForeignDump, Stop(0), EmptyDirectory, Restore, ExpectBackup, Start(0)];
-    require_no_loss(BOTH, SNAPSHOTS, &steps);
+/// A FLUSHALL is undone with a dump.
+fn restore_after(mishap: &[Step]) -> Vec<Step> {
+    [&[Write, BackUp, Flush, Write, Stop(0)], mishap, &[Restore, ExpectBackup, Start(0)]].concat()
 }
 
-#[test]
-fn a_restored_dump_stays() {
-    let restore_after = |mishap: &[Step]| {
-        [&[Write, BackUp, Flush, Write, Stop(0)], mishap, &[Restore, ExpectBackup, Start(0)]].concat()
-    };
-    require_no_loss(&[Sentinels], SNAPSHOTS, &restore_after(&[FailToLoad, pause(2000)]));
-    // The dump takes the place of the append-only file.
-    require_no_loss(BOTH, LOG, &restore_after(&[EmptyDirectory]));
-    // The latest backup of a cache is a restore, too.
-    require_no_loss(&[Sentinels], NO_FILES, &restore_after(&[]));
-}
-
-#[test]
-fn the_right_directory_wins_after_a_start_in_a_wrong_one() {
+/// The primary runs in a wrong directory for this time, and then in its own.
+fn repair_after(millis: u64) -> Vec<Step> {
     let mistake = [Write, FetchForeignDump, Stop(0), BackUpDirectory, EmptyDirectory, Restore, Start(0)];
-    let repair_after = |millis| [&mistake[..], &[pause(millis), Stop(0), RestoreDirectory, Start(0)]].concat();
-    require_no_loss(&[Replicas, Sentinels, Cluster], SNAPSHOTS, &repair_after(3000));
-    // Sentinels also hear a stop soon after a start.
-    require_no_loss(&[Sentinels], SNAPSHOTS, &repair_after(600));
+    [&mistake[..], &[wait(millis), Stop(0), RestoreDirectory, Start(0)]].concat()
+}
+
+fn then_start(steps: &[Step], hosts: &[usize]) -> Vec<Step> {
+    steps.iter().cloned().chain(hosts.iter().copied().map(Start)).collect()
+}
+
+tests! {
+    a_restored_directory_stays => require_no_loss(BOTH, SNAPSHOTS,
+        &[Write, BackUp, BackUpDirectory, Flush, Write, Stop(0), RestoreDirectory, ExpectBackup, Start(0)]);
+    a_foreign_dump_in_a_new_directory_stays =>
+        require_no_loss(BOTH, SNAPSHOTS, &[Write, FetchForeignDump, Stop(0), EmptyDirectory, Restore, ExpectBackup, Start(0)]);
+    a_restored_dump_stays_after_one_that_failed_to_load =>
+        require_no_loss(&[Sentinels], SNAPSHOTS, &restore_after(&[FailToLoad, wait(2000)]));
+    a_restored_dump_takes_the_place_of_the_append_only_file => require_no_loss(BOTH, LOG, &restore_after(&[EmptyDirectory]));
+    the_latest_backup_of_a_cache_is_a_restore_too => require_no_loss(&[Sentinels], NO_FILES, &restore_after(&[]));
+    the_right_directory_wins_after_a_start_in_a_wrong_one =>
+        require_no_loss(&[Replicas, Sentinels, Cluster], SNAPSHOTS, &repair_after(3000));
+    sentinels_also_hear_a_stop_soon_after_a_start => require_no_loss(&[Sentinels], SNAPSHOTS, &repair_after(600));
+
+    an_empty_primary_does_not_wait_for_absent_replicas =>
+        require_no_timeout(BOTH, SNAPSHOTS, &[Write, wait(1000), Stop(1), Stop(2), Cause(Kill(0)), Start(0)]);
+    a_replica_does_not_wait_for_an_absent_rival => require_no_loss(&[Cluster], SNAPSHOTS,
+        &then_start(&[Write, wait(1000), Stop(4), Cause(Kill(0)), Stop(2), Stop(1), Cause(Kill(3))], &[2, 0, 3, 4]));
+    a_former_primary_does_not_wait_for_a_successor_that_has_ended_without_files =>
+        require_no_timeout(BOTH, NO_FILES, &[Write, Stop(2), wait(2000), Cause(Kill(0)), wait(2000), Cause(Kill(1)), Start(0)]);
+
+    a_stopped_primary_without_files_returns_as_the_primary => require_no_timeout(&[Sentinels], NO_FILES,
+        &then_start(&[Write, Stop(2), Stop(0), Stop(3), Stop(4), Stop(5), Stop(1)], &[3, 4, 5, 0]));
+    a_stopped_primary_without_files_keeps_the_keys_while_the_others_run =>
+        require_no_loss(BOTH, NO_FILES, &[Write, wait(1000), Stop(0), Start(0)]);
+
+    sentinels_that_restart_after_their_vote_delay_no_write => require_no_timeout(&[Sentinels], LOG,
+        &then_start(&[Write, Stop(2), Stop(1), Cause(Kill(0)), wait(2000), Stop(3), Stop(4), Stop(5)], &[1, 2, 3, 4, 5, 0]));
+    sentinels_that_end_delay_no_write => require_no_timeout(&[Sentinels], SNAPSHOTS,
+        &[Write, BackUp, Write, Cause(Kill(4)), Cause(Kill(5)), Cause(Kill(0)), Start(0)]);
+    sentinels_that_fall_silent_after_the_end_of_a_replica_delay_no_write => require_no_timeout(&[Sentinels], SNAPSHOTS,
+        &[Write, Stop(2), wait(2000), Cause(Pause(3)), Cause(Pause(4)), Cause(Pause(5)), wait(2000)]);
 }
 
 #[test]
 fn status_tells_how_to_repeat_a_restore_that_a_crash_has_undone() {
-    let steps = vec![Write, BackUp, Flush, Write, pause(1000), Kill(0), Restore, Start(0)];
+    let steps = vec![Write, BackUp, Flush, Write, wait(1000), Cause(Kill(0)), Restore, Start(0)];
     for strategy in BOTH {
         let (_, site) = play(&Runbook::new(*strategy, SNAPSHOTS, steps.clone()), Make::Ours);
         await_that("status has the advice", || site.status().contains("SHUTDOWN"));
@@ -124,38 +140,8 @@ fn status_tells_how_to_repeat_a_restore_that_a_crash_has_undone() {
 }
 
 #[test]
-fn no_server_waits_for_an_absent_one() {
-    // An empty primary does not wait for its replicas.
-    require_no_timeout(BOTH, SNAPSHOTS, &[Write, pause(1000), Stop(1), Stop(2), Kill(0), Start(0)]);
-    // Its replica does not wait for a rival.
-    let stops = [Write, pause(1000), Stop(4), Kill(0), Stop(2), Stop(1), Kill(3)];
-    require_no_loss(&[Cluster], SNAPSHOTS, &[&stops[..], &[2, 0, 3, 4].map(Start)].concat());
-    // A former primary does not wait for a successor that has ended without files.
-    require_no_timeout(BOTH, NO_FILES, &[Write, Stop(2), pause(2000), Kill(0), pause(2000), Kill(1), Start(0)]);
-}
-
-#[test]
-fn a_stopped_primary_without_files_returns_as_the_primary() {
-    let steps = [&[Write][..], &[2, 0, 3, 4, 5, 1].map(Stop), &[3, 4, 5, 0].map(Start)].concat();
-    require_no_timeout(&[Sentinels], NO_FILES, &steps);
-    // While the others run, it also keeps the keys.
-    require_no_loss(BOTH, NO_FILES, &[Write, pause(1000), Stop(0), Start(0)]);
-}
-
-#[test]
-fn sentinels_that_restart_end_or_fall_silent_delay_no_write() {
-    // These have voted before their restart.
-    let stops = [Write, Stop(2), Stop(1), Kill(0), pause(2000), Stop(3), Stop(4), Stop(5)];
-    require_no_timeout(&[Sentinels], LOG, &[&stops[..], &[1, 2, 3, 4, 5, 0].map(Start)].concat());
-    require_no_timeout(&[Sentinels], SNAPSHOTS, &[Write, BackUp, Write, Kill(4), Kill(5), Kill(0), Start(0)]);
-    // A replica that had ended before their silence must not stop the writes.
-    let steps = [Write, Stop(2), pause(2000), Freeze(3), Freeze(4), Freeze(5), pause(2000)];
-    require_no_timeout(&[Sentinels], SNAPSHOTS, &steps);
-}
-
-#[test]
 fn the_wait_for_a_replica_at_a_stop_counts_towards_the_timeout_of_sentinels() {
-    let runbook = Runbook::new(Sentinels, SNAPSHOTS, vec![Write, Freeze(2), Write, Stop(0)]);
+    let runbook = Runbook::new(Sentinels, SNAPSHOTS, vec![Write, Cause(Pause(2)), Write, Stop(0)]);
     let (outcome, _site) = play(&runbook, Make::Ours);
     assert_in_time!(outcome.down < FAILURE_TIMEOUT - Duration::from_secs(3), "{outcome:?}");
 }
@@ -171,8 +157,8 @@ fn play_beside_redis(runbook: &Runbook) -> (Outcome, Outcome, Site) {
 #[test]
 fn a_primary_that_crashes_and_returns_empty_or_with_an_old_snapshot_ends_better_than_with_redis() {
     skip_unless!(Make::Redis88.program().is_some());
-    let steps = vec![Write, Save, Write, pause(1000), Kill(0), Start(0)];
-    let without_save = Vec::from_iter(steps.iter().copied().filter(|step| *step != Save));
+    let steps = vec![Write, Save, Write, wait(1000), Cause(Kill(0)), Start(0)];
+    let without_save = Vec::from_iter(steps.iter().filter(|step| **step != Save).cloned());
     for (strategy, steps) in [(Sentinels, steps), (Cluster, without_save)] {
         let (ours, theirs, _site) = play_beside_redis(&Runbook::new(strategy, SNAPSHOTS, steps));
         assert!(ours.lost.is_empty() && !theirs.lost.is_empty(), "{strategy:?}: {ours:?}, and at Redis {theirs:?}");

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use quorate_interop::harness::fault::Fault::{self, Kill, Pause};
 use quorate_stdx::Rng;
+
+use self::Step::*;
 
 pub(super) const COPIES: usize = 3;
 /// `down-after-milliseconds` and `cluster-node-timeout`. A primary returns well before this time, long after it, or never.
@@ -22,7 +25,7 @@ pub(super) enum Strategy {
     Cluster,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) enum Step {
     /// Writes one key at the first primary.
     Write,
@@ -31,10 +34,9 @@ pub(super) enum Step {
     /// The same while the primary has the wrong data. The operator's repair may take this key out of service.
     StrayWrite,
     Stop(usize),
-    Kill(usize),
+    /// No step resumes a paused host.
+    Cause(Fault),
     Start(usize),
-    /// The host falls silent for good.
-    Freeze(usize),
     BreakLink(usize),
     MendLink(usize),
     Detach(usize),
@@ -63,7 +65,11 @@ pub(super) enum Step {
     /// A tool writes the config file of a stopped host from its template.
     Rewrite(usize),
     DeleteDump(usize),
-    Pause(Duration),
+    Wait(Duration),
+}
+
+pub(super) fn wait(millis: u64) -> Step {
+    Wait(Duration::from_millis(millis))
 }
 
 #[derive(Debug)]
@@ -89,19 +95,19 @@ impl Runbook {
         let mut rng = Rng::new(seed);
         let strategy = [Strategy::Cluster, Strategy::Sentinels, Strategy::Replicas][(seed % 3) as usize];
         let persistence = [LOG, SNAPSHOTS, NO_FILES][rng.below(3) as usize];
-        let mut runbook = Runbook::new(strategy, persistence, vec![Step::Write]);
+        let mut runbook = Runbook::new(strategy, persistence, vec![Write]);
         runbook.sentinels = [1, 2, 3, 3][rng.below(4) as usize];
         if seed % 5 >= 3 {
             runbook.repair_mistake(&mut rng);
             return runbook;
         }
         if persistence == SNAPSHOTS {
-            let backup = if rng.below(3) == 0 { Step::FetchForeignDump } else { Step::BackUp };
-            runbook.steps.push(backup);
-            if backup == Step::BackUp && seed % 2 == 1 {
-                runbook.steps.push(Step::BackUpDirectory);
+            match rng.below(3) {
+                0 => runbook.steps.push(FetchForeignDump),
+                _ if seed % 2 == 1 => runbook.steps.extend([BackUp, BackUpDirectory]),
+                _ => runbook.steps.push(BackUp),
             }
-            runbook.steps.push(Step::Write);
+            runbook.steps.push(Write);
         }
         let mut repairs = match rng.below(9) {
             0 | 1 if strategy == Strategy::Sentinels && persistence != NO_FILES => runbook.rewrite_files(&mut rng),
@@ -111,7 +117,7 @@ impl Runbook {
             _ => runbook.suffer_faults(&mut rng),
         };
         while let Some(repair) = take_any(&mut rng, &mut repairs) {
-            runbook.steps.extend([Step::Pause(Duration::from_millis(rng.below(3) * 500)), repair]);
+            runbook.steps.extend([wait(rng.below(3) * 500), repair]);
         }
         runbook
     }
@@ -126,7 +132,6 @@ impl Runbook {
 
     /// The primary starts with the wrong data. The operator notices that, and starts it with the right ones.
     fn repair_mistake(&mut self, rng: &mut Rng) {
-        use Step::*;
         let kind = rng.below(5);
         // The first two replace the whole directory. In the others, an append-only file would hide the restored dump.
         if kind >= 2 || self.persistence == NO_FILES {
@@ -144,10 +149,10 @@ impl Runbook {
             // It takes one from after the FLUSHALL that it should undo.
             _ => &[BackUp, Flush, Write, Save, BackUpDirectory, Write, Stop(0), RestoreDirectory],
         };
-        self.steps.extend(mistake);
+        self.steps.extend_from_slice(mistake);
         self.steps.push(Start(0));
         for _ in 0..2 {
-            self.steps.push(Pause(Duration::from_millis(rng.below(3000))));
+            self.steps.push(wait(rng.below(3000)));
             if rng.below(3) == 0 {
                 self.steps.push(StrayWrite);
             }
@@ -158,7 +163,7 @@ impl Runbook {
         } else {
             // Sentinels and clusters replace a killed primary at once, as rule 3 would.
             let is_killed = rng.below(2) == 0 && self.strategy == Strategy::Replicas;
-            self.steps.extend([if is_killed { Kill(0) } else { Stop(0) }, RestoreDirectory]);
+            self.steps.extend([if is_killed { Cause(Kill(0)) } else { Stop(0) }, RestoreDirectory]);
         }
         self.steps.push(Start(0));
     }
@@ -171,31 +176,31 @@ impl Runbook {
     fn stop_all(&mut self, rng: &mut Rng) -> Vec<Step> {
         let restores = self.persistence == SNAPSHOTS && rng.below(4) > 0;
         if restores {
-            self.steps.push(Step::Flush);
-            self.steps.extend(vec![Step::Write; rng.below(3) as usize]);
+            self.steps.push(Flush);
+            self.steps.extend(vec![Write; rng.below(3) as usize]);
         }
         let mut running = Vec::from_iter(0..if rng.below(2) == 0 { COPIES } else { self.host_count() });
         let mut repairs = Vec::new();
         while let Some(host) = take_any(rng, &mut running) {
-            self.steps.push(if rng.below(4) == 0 { Step::Kill(host) } else { Step::Stop(host) });
-            if self.steps.last() == Some(&Step::Stop(0)) && self.persistence != NO_FILES {
-                self.steps.extend([Step::Pause(Duration::from_secs(1)), Step::TryWrite]);
+            self.steps.push(if rng.below(4) == 0 { Cause(Kill(host)) } else { Stop(host) });
+            if self.steps.last() == Some(&Stop(0)) && self.persistence != NO_FILES {
+                self.steps.extend([wait(1000), TryWrite]);
             }
             let stays_away = (1..COPIES).contains(&host) && !restores && rng.below(3) == 0;
             if !stays_away {
-                repairs.push(Step::Start(host));
+                repairs.push(Start(host));
             }
         }
         if restores {
-            let has_copy = self.steps.contains(&Step::BackUpDirectory);
+            let has_copy = self.steps.contains(&BackUpDirectory);
             if !has_copy && rng.below(3) == 0 {
-                self.steps.push(Step::EmptyDirectory);
+                self.steps.push(EmptyDirectory);
             }
-            let restore = if has_copy { Step::RestoreDirectory } else { Step::Restore };
-            self.steps.extend([restore, Step::ExpectBackup]);
+            let restore = if has_copy { RestoreDirectory } else { Restore };
+            self.steps.extend([restore, ExpectBackup]);
             // After a crash, no program can tell a restore from a loss.
-            if self.steps.contains(&Step::Kill(0)) || rng.below(4) == 0 {
-                self.steps.extend([Step::DeleteDump(1), Step::DeleteDump(2)]);
+            if self.steps.contains(&Cause(Kill(0))) || rng.below(4) == 0 {
+                self.steps.extend([DeleteDump(1), DeleteDump(2)]);
             }
         }
         repairs
@@ -207,34 +212,34 @@ impl Runbook {
         let mut repairs = Vec::new();
         for replica in 1..COPIES {
             let (faults, repair) = match rng.below(9) {
-                0 => (vec![Step::Stop(replica)], Some(Step::Start(replica))),
-                1 => (vec![Step::Kill(replica)], Some(Step::Start(replica))),
-                2 => (vec![Step::BreakLink(replica)], Some(Step::MendLink(replica))),
-                3 => (vec![Step::Detach(replica)], is_manual.then_some(Step::Attach(replica))),
-                4 => (vec![Step::Stop(replica)], None),
-                5 => (vec![Step::Stop(replica), Step::Forget(replica)], None),
-                6 => (vec![Step::Freeze(replica)], None),
+                0 => (vec![Stop(replica)], Some(Start(replica))),
+                1 => (vec![Cause(Kill(replica))], Some(Start(replica))),
+                2 => (vec![BreakLink(replica)], Some(MendLink(replica))),
+                3 => (vec![Detach(replica)], is_manual.then_some(Attach(replica))),
+                4 => (vec![Stop(replica)], None),
+                5 => (vec![Stop(replica), Forget(replica)], None),
+                6 => (vec![Cause(Pause(replica))], None),
                 _ => continue,
             };
             self.steps.extend(faults);
-            self.steps.push(Step::Write);
+            self.steps.push(Write);
             repairs.extend(repair);
         }
         let shrinks = self.strategy == Strategy::Sentinels && rng.below(5) == 0;
         if shrinks {
-            self.steps.extend((COPIES + 1..self.host_count()).map(Step::Kill));
+            self.steps.extend((COPIES + 1..self.host_count()).map(Kill).map(Cause));
         }
-        self.steps.extend([Step::Write, Step::Pause(Duration::from_millis(rng.below(1500)))]);
+        self.steps.extend([Write, wait(rng.below(1500))]);
         let is_clean = rng.below(2) == 0;
-        self.steps.push(if is_clean { Step::Stop(0) } else { Step::Kill(0) });
+        self.steps.push(if is_clean { Stop(0) } else { Cause(Kill(0)) });
         // A crash may leave an old snapshot, but no foreign one.
-        let may_restore = is_clean || self.steps.contains(&Step::BackUp);
+        let may_restore = is_clean || self.steps.contains(&BackUp);
         if is_manual || shrinks || rng.below(4) > 0 {
-            repairs.push(Step::Start(0));
+            repairs.push(Start(0));
             if self.persistence == SNAPSHOTS && may_restore && rng.below(2) == 0 {
-                self.steps.push(Step::Restore);
+                self.steps.push(Restore);
                 if is_clean {
-                    self.steps.push(Step::ExpectBackup);
+                    self.steps.push(ExpectBackup);
                 }
             }
         }
@@ -243,17 +248,17 @@ impl Runbook {
 
     /// A playbook runs again after a failover: first for the servers, and then perhaps for the Sentinels. It leaves no repairs.
     fn rewrite_files(&mut self, rng: &mut Rng) -> Vec<Step> {
-        self.steps.extend([Step::FailOver, Step::TryWrite]);
+        self.steps.extend([FailOver, TryWrite]);
         let groups = [0..COPIES, COPIES..self.host_count()];
         for hosts in &groups[..if rng.below(4) == 0 { 1 } else { 2 }] {
             for host in hosts.clone() {
-                self.steps.extend([Step::Stop(host), Step::Rewrite(host)]);
+                self.steps.extend([Stop(host), Rewrite(host)]);
                 if host == 0 && rng.below(2) == 0 {
-                    self.steps.push(Step::TryWrite);
+                    self.steps.push(TryWrite);
                 }
             }
-            self.steps.extend(hosts.clone().map(Step::Start));
-            self.steps.push(Step::Pause(Duration::from_millis(rng.below(3000))));
+            self.steps.extend(hosts.clone().map(Start));
+            self.steps.push(wait(rng.below(3000)));
         }
         Vec::new()
     }
@@ -261,20 +266,20 @@ impl Runbook {
     /// The hosts of all Sentinels hang, perhaps after the end of a replica, and nobody repairs them.
     fn silence_sentinels(&mut self, rng: &mut Rng) -> Vec<Step> {
         if rng.below(2) == 0 {
-            self.steps.extend([Step::Stop(2), Step::Pause(Duration::from_secs(2))]);
+            self.steps.extend([Stop(2), wait(2000)]);
         }
-        self.steps.extend((COPIES..self.host_count()).map(Step::Freeze));
-        self.steps.push(Step::Pause(Duration::from_secs(1)));
+        self.steps.extend((COPIES..self.host_count()).map(Pause).map(Cause));
+        self.steps.push(wait(1000));
         Vec::new()
     }
 
     /// All hosts stop, the replicas first, and the primary starts long after the others. Returns that start.
     fn start_late(&mut self) -> Vec<Step> {
         self.failure_timeout = SHORT_TIMEOUT;
-        self.steps.extend([Step::Stop(1), Step::Stop(2), Step::Write, Step::Stop(0)]);
-        self.steps.extend((COPIES..self.host_count()).map(Step::Stop));
-        self.steps.extend((1..self.host_count()).map(Step::Start));
-        self.steps.push(Step::Pause(6 * SHORT_TIMEOUT));
-        vec![Step::Start(0)]
+        self.steps.extend([Stop(1), Stop(2), Write, Stop(0)]);
+        self.steps.extend((COPIES..self.host_count()).map(Stop));
+        self.steps.extend((1..self.host_count()).map(Start));
+        self.steps.push(Wait(6 * SHORT_TIMEOUT));
+        vec![Start(0)]
     }
 }

@@ -1,5 +1,6 @@
 //! Performs the steps of a runbook on the processes of one make.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use quorate_interop::harness::fault::Fault;
@@ -10,7 +11,9 @@ use super::script::{COPIES, Runbook, Step, Strategy};
 
 /// Its slot belongs to the first of three shards.
 const TAG: &str = "{b}";
-const LOG_DIRECTORY: &str = "appendonlydir";
+
+/// The contents of files, by their paths.
+type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 pub(super) struct Site {
     strategy: Strategy,
@@ -18,14 +21,14 @@ pub(super) struct Site {
     hosts: Hosts,
     /// Empty outside of a cluster.
     node_ids: Vec<String>,
-    frozen: Vec<usize>,
+    faults: Vec<Fault>,
     key_count: usize,
     /// The keys that must be there in the end, and those of the backup.
     expected: Vec<String>,
     backed_up: Vec<String>,
     /// The keys that each replica has received, and that no fault or command has taken from it.
     replicated: [Vec<String>; COPIES],
-    old_directory: tempfile::TempDir,
+    old_directory: Files,
     make: Make,
     /// The first lines of a Sentinel about its primary.
     watch: String,
@@ -68,22 +71,22 @@ impl Site {
             strategy: runbook.strategy,
             hosts,
             node_ids,
-            frozen: Vec::new(),
+            faults: Vec::new(),
             key_count: 0,
             expected: Vec::new(),
             backed_up: Vec::new(),
             replicated: Default::default(),
-            old_directory: tempfile::tempdir().unwrap(),
+            old_directory: Files::new(),
             make,
             watch,
         }
     }
 
-    pub(super) fn perform(&mut self, step: Step) {
+    pub(super) fn perform(&mut self, step: &Step) {
         self.excuse_losses(step);
         let hosts = &mut self.hosts;
         let dump = hosts[0].directory().join("dump.rdb");
-        match step {
+        match *step {
             Step::Write => self.write(),
             Step::TryWrite => {
                 let acknowledged = self.try_write();
@@ -95,12 +98,11 @@ impl Site {
                 await_that("the file is written", || hosts[host].info("aof_rewrite_in_progress") != "1");
                 assert!(hosts[host].shut_down());
             }
-            Step::Kill(host) => hosts.cause(&Fault::Kill(host)),
-            Step::Start(host) => hosts.start(host),
-            Step::Freeze(host) => {
-                hosts.cause(&Fault::Pause(host));
-                self.frozen.push(host);
+            Step::Cause(ref fault) => {
+                hosts.cause(fault);
+                self.faults.push(fault.clone());
             }
+            Step::Start(host) => hosts.start(host),
             Step::BreakLink(host) => {
                 hosts[host].order("CONFIG SET masteruser nobody masterauth wrong");
                 hosts[host].ask("CLIENT KILL TYPE master");
@@ -114,7 +116,7 @@ impl Site {
             Step::Forget(host) => self.forget(host),
             Step::Save => await_that("the primary saves", || hosts[0].ask("SAVE") == "OK"),
             Step::BackUp => {
-                self.perform(Step::Save);
+                self.perform(&Step::Save);
                 std::fs::copy(&dump, dump.with_extension("old")).unwrap();
                 self.backed_up.clone_from(&self.expected);
             }
@@ -123,9 +125,9 @@ impl Site {
                 self.backed_up = vec!["foreign".to_owned()];
             }
             Step::FailToLoad => self.fail_to_load(&dump),
-            Step::BackUpDirectory => mirror_files(hosts[0].directory(), self.old_directory.path()),
-            Step::RestoreDirectory => mirror_files(self.old_directory.path(), hosts[0].directory()),
-            Step::EmptyDirectory => mirror_files(tempfile::tempdir().unwrap().path(), hosts[0].directory()),
+            Step::BackUpDirectory => self.old_directory = files_of(&hosts[0]),
+            Step::RestoreDirectory => mirror_files(&self.old_directory, &hosts[0]),
+            Step::EmptyDirectory => mirror_files(&Files::new(), &hosts[0]),
             Step::ExpectBackup => self.expected.clone_from(&self.backed_up),
             Step::FailOver => self.fail_over(),
             Step::Rewrite(host) => self.rewrite(host),
@@ -133,7 +135,7 @@ impl Site {
             Step::Restore => std::fs::rename(dump.with_extension("old"), &dump).unwrap(),
             // A killed replica may have none.
             Step::DeleteDump(host) => drop(std::fs::remove_file(hosts[host].directory().join("dump.rdb"))),
-            Step::Pause(time) => super::let_pass(time),
+            Step::Wait(time) => super::let_pass(time),
         }
     }
 
@@ -176,17 +178,17 @@ impl Site {
     }
 
     fn note_replicas_with(&mut self, key: &str) {
-        for host in (1..COPIES).filter(|host| !self.frozen.contains(host)) {
+        for host in (1..COPIES).filter(|host| !self.faults.contains(&Fault::Pause(*host))) {
             if self.hosts[host].try_ask(&format!("READONLY; GET {TAG}{key}")).ends_with("; 1") {
                 self.replicated[host].push(key.to_owned());
             }
         }
     }
 
-    fn excuse_losses(&mut self, step: Step) {
-        match step {
+    fn excuse_losses(&mut self, step: &Step) {
+        match *step {
             Step::Flush => self.replicated = Default::default(),
-            Step::Kill(host) | Step::DeleteDump(host) | Step::Freeze(host) if host < COPIES => {
+            Step::Cause(Fault::Kill(host) | Fault::Pause(host)) | Step::DeleteDump(host) if host < COPIES => {
                 self.replicated[host].clear();
             }
             Step::Detach(host) if self.strategy == Strategy::Cluster => self.replicated[host].clear(),
@@ -226,15 +228,15 @@ impl Site {
         }
     }
 
-    /// A request to a frozen one would hang.
+    /// A request to a paused one would hang.
     fn copies(&self) -> impl Iterator<Item = &Server> {
-        (0..COPIES).filter(|host| !self.frozen.contains(host)).map(|host| &self.hosts[host])
+        (0..COPIES).filter(|host| !self.faults.contains(&Fault::Pause(*host))).map(|host| &self.hosts[host])
     }
 
     /// Whether the primary that a client would find gives this reply.
     fn answers(&self, request: &str, reply: &str) -> bool {
         let is_asked = |copy: &Server| match self.strategy {
-            Strategy::Sentinels if !self.frozen.contains(&COPIES) => {
+            Strategy::Sentinels if !self.faults.contains(&Fault::Pause(COPIES)) => {
                 Some(copy.port()) == self.hosts[COPIES].named_primary()
             }
             Strategy::Replicas | Strategy::Sentinels => copy.port() == self.hosts[0].port(),
@@ -263,10 +265,8 @@ impl Site {
     pub(super) fn destroyed_keys(&self) -> Vec<String> {
         let mut destroyed = Vec::new();
         for (host, keys) in self.hosts.iter().zip(&self.replicated) {
-            let mut aside = String::new();
-            for file in host.directory().join("set-aside").read_dir().into_iter().flatten() {
-                aside += &String::from_utf8_lossy(&std::fs::read(file.unwrap().path()).unwrap_or_default());
-            }
+            let files = read_files(&host.directory().join("set-aside"), &[""]);
+            let aside = String::from_iter(files.values().map(|bytes| String::from_utf8_lossy(bytes)));
             let is_destroyed = |key: &&String| lacks(host, key) && !aside.contains(&format!("{TAG}{key}"));
             destroyed.extend(keys.iter().filter(is_destroyed).cloned());
         }
@@ -278,33 +278,29 @@ fn lacks(copy: &Server, key: &str) -> bool {
     copy.try_ask(&format!("READONLY; GET {TAG}{key}")).ends_with("nil")
 }
 
-/// The files of a server's data, relative to its directory. Its configuration and its log are there, too.
-fn files_in(directory: &Path) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for entry in directory.read_dir().unwrap() {
-        let name = entry.unwrap().file_name();
-        if ["dump.rdb", "primary.tenure", "events-"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
-            files.push(PathBuf::from(name));
-        }
-    }
-    for entry in directory.join(LOG_DIRECTORY).read_dir().into_iter().flatten() {
-        files.push(Path::new(LOG_DIRECTORY).join(entry.unwrap().file_name()));
-    }
-    files
+/// The files whose names have one of these beginnings. A missing directory has none.
+fn read_files(directory: &Path, beginnings: &[&str]) -> Files {
+    let entries = directory.read_dir().into_iter().flatten().map(Result::unwrap);
+    let wanted =
+        entries.filter(|entry| beginnings.iter().any(|it| entry.file_name().to_string_lossy().starts_with(it)));
+    wanted.map(|entry| (entry.path(), std::fs::read(entry.path()).unwrap_or_default())).collect()
+}
+
+/// The files of a server's data, without its configuration and its log.
+fn files_of(server: &Server) -> Files {
+    let own = read_files(server.directory(), &["dump.rdb", "primary.tenure", "events-"]);
+    own.into_iter().chain(read_files(&server.directory().join("appendonlydir"), &[""])).collect()
 }
 
 /// As `rsync --delete`, it leaves equal files alone.
-fn mirror_files(from: &Path, to: &Path) {
-    for file in files_in(to) {
-        if std::fs::read(to.join(&file)).ok() != std::fs::read(from.join(&file)).ok() {
-            std::fs::remove_file(to.join(file)).unwrap();
+fn mirror_files(files: &Files, server: &Server) {
+    for (path, bytes) in files_of(server) {
+        if files.get(&path) != Some(&bytes) {
+            std::fs::remove_file(path).unwrap();
         }
     }
-    for file in files_in(from) {
-        let copy = to.join(&file);
-        if !copy.exists() {
-            std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
-            std::fs::copy(from.join(file), copy).unwrap();
-        }
+    for (path, bytes) in files.iter().filter(|(path, _)| !path.exists()) {
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, bytes).unwrap();
     }
 }
