@@ -1,6 +1,6 @@
 // Uses ioredis or node-redis (LIBRARY) during planned operations. Arguments: a file, and the ports of the servers or
-// Sentinels. It sends all kinds of requests until the file exists, and fails if the application gets an error or a write
-// is lost. maintenance.rs explains the other variables of the environment.
+// Sentinels. It sends all kinds of requests until the file exists, and then prints a report.
+// maintenance.rs judges that, and explains the other variables of the environment.
 const { setTimeout: pause } = require('timers/promises');
 const fs = require('fs');
 const net = require('net');
@@ -15,8 +15,6 @@ const name = process.env.LIBRARY;
 const ROUND = 50;
 const SCRIPT = "return redis.call('INCR', KEYS[1])";
 const TIMEOUT = 30_000;
-// Outside of a measurement, operations follow each other so fast that a worker may notice one during the next.
-const MOST_RECONNECTS = 'QUORATE_MEASURE' in process.env ? 1 : 2;
 
 function ioredis() {
   const Redis = require('ioredis');
@@ -96,27 +94,6 @@ net.Socket.prototype.write = function (data, ...rest) {
   return write.call(this, data, ...rest);
 };
 
-// The most new connections of one worker in one operation.
-function mostReconnects(starts) {
-  const operations = connected.map((times) => times.slice(1).map((at) => starts.findLastIndex((start) => start <= at)));
-  return Math.max(0, ...operations.flatMap((own) => own.map((one) => own.filter((other) => other === one).length)));
-}
-
-// The p99.9 and the rate of the requests from the first operation on, and the slowest call of each operation. A library
-// that is not idle during a call doesn't wait for the server: it computes, or waits for a core.
-function latencies(starts) {
-  const during = calls.filter(({ at }) => at >= starts[0]);
-  const requests = during.flatMap((call) => Array(call.requests).fill(call));
-  const p999 = (field) => Float64Array.from(requests, (call) => call[field]).sort()[Math.floor(requests.length * 0.999)];
-  const slowest = starts.map(() => 0);
-  for (const { at, took } of during) {
-    const operation = starts.findLastIndex((start) => start <= at);
-    slowest[operation] = Math.max(slowest[operation], Math.round(took));
-  }
-  const rate = Math.round((1000 * requests.length) / (during.at(-1).at - starts[0]));
-  return { p999: p999('took'), idle: p999('idle'), rate, slowest };
-}
-
 async function work(client, number) {
   const key = keyOf(number);
   let count = 0;
@@ -155,21 +132,8 @@ async function main() {
   }
   if (!message) errors['the subscriber gets nothing'] = 1;
   if (!element) errors['the blocked client gets nothing'] = 1;
-  const starts = fs.readFileSync(process.env.OPERATIONS, 'utf8').trim().split('\n').map(Number);
-  const { p999, idle, rate, slowest } = latencies(starts);
-  const failed = Object.values(errors).reduce((sum, count) => sum + count, 0);
-  const reconnects = mostReconnects(starts);
-  const outcome = `${reconnects} reconnects, ${lost} lost, ${failed} errors ${JSON.stringify(errors)}`;
-  console.log(`${name}: ${rate} requests/s, p99.9 ${p999.toFixed(1)} ms (idle ${idle.toFixed(1)}), ${outcome}`);
-  console.log(`  slowest call of each operation, ms: ${slowest.join(' ')}`);
-  if (failed || lost || reconnects > MOST_RECONNECTS) process.exit(1);
-  console.log('all is well');
+  const report = JSON.stringify({ calls, connected, errors, lost });
+  process.stdout.write(`${report}\nall is well\n`, () => process.exit(0));
 }
 
-main().then(
-  () => process.exit(0),
-  (error) => {
-    console.error(error);
-    process.exit(1);
-  },
-);
+main();

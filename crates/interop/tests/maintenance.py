@@ -1,10 +1,10 @@
 """Uses redis-py during planned operations. Arguments: a file, and the ports of the servers or Sentinels.
 
-It sends all kinds of requests until the file exists, and fails if the application gets an error or a write is lost.
-maintenance.rs explains the variables of the environment."""
+It sends all kinds of requests until the file exists, and then prints a report.
+maintenance.rs judges that, and explains the variables of the environment."""
 
-import bisect
 import collections
+import json
 import os
 import socket
 import sys
@@ -20,8 +20,6 @@ TIMEOUT = 30
 SCRIPT = "return redis.call('INCR', KEYS[1])"
 # Each connection sends 20 requests in this time, in seconds.
 ROUND = 0.05
-# Outside of a measurement, operations follow each other so fast that a worker may notice one during the next.
-MOST_RECONNECTS = 1 if "QUORATE_MEASURE" in os.environ else 2
 
 stop, ports = sys.argv[1], [int(word) for word in sys.argv[2:]]
 mode, connections = os.environ["MODE"], int(os.environ["CONNECTIONS"])
@@ -43,23 +41,6 @@ class CountedSocket(socket.socket):
         return super().sendall(data, *flags)
 
 
-def most_reconnects(starts):
-    """The most new connections of one worker in one operation."""
-    counts = collections.Counter((worker, bisect.bisect(starts, at)) for worker in connected for at in connected[worker][1:])
-    return max(counts.values(), default=0)
-
-
-def latencies(starts):
-    """The p99.9 and the rate of the requests from the first operation on, and the slowest call of each operation."""
-    during = [call for call in calls if call[0] >= starts[0]]
-    durations = sorted(took for _, took, requests in during for _ in range(requests))
-    slowest = [0] * len(starts)
-    for at, took, _ in during:
-        operation = bisect.bisect(starts, at) - 1
-        slowest[operation] = max(slowest[operation], round(took))
-    return durations[int(len(durations) * 0.999)], 1000 * len(durations) / (during[-1][0] - starts[0]), slowest
-
-
 def open_client():
     if mode == "cluster":
         return RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", port) for port in ports], **options)
@@ -77,7 +58,7 @@ def run(name, requests, call):
         errors[f"{name}: {type(error).__name__} {str(error)[:80]}"] += 1
         return False
     if requests:
-        calls.append((time.time() * 1000, (time.perf_counter() - began) * 1000, requests))
+        calls.append({"at": time.time() * 1000, "took": (time.perf_counter() - began) * 1000, "requests": requests})
     return True
 
 
@@ -144,13 +125,5 @@ while any(waiter.is_alive() for waiter in waiters) and time.monotonic() < ended 
     client.publish("redis-py", "hello")
     time.sleep(ROUND)
 errors.update("a subscriber or a blocked client gets nothing" for waiter in waiters if waiter.is_alive())
-with open(os.environ["OPERATIONS"]) as file:
-    starts = [int(line) for line in file]
-p999, rate, slowest = latencies(starts)
-reconnects = most_reconnects(starts)
-outcome = f"{reconnects} reconnects, {sum(lost)} lost, {errors.total()} errors {dict(errors)}"
-print(f"redis-py: {rate:.0f} requests/s, p99.9 {p999:.1f} ms, {outcome}")
-print("  slowest call of each operation, ms:", *slowest)
-if errors or any(lost) or reconnects > MOST_RECONNECTS:
-    sys.exit(1)
+print(json.dumps({"calls": calls, "connected": list(connected.values()), "errors": errors, "lost": sum(lost)}))
 print("all is well")

@@ -45,7 +45,4 @@ async function main() {
   console.log('all is well');
 }
 
-main().catch((error) => {
-  console.error(error);
-  process.exit(1);
-});
+main();

@@ -1,6 +1,6 @@
 //! Tests that clients notice no planned operation: requested failovers, moves of slots, and a restart of every server
 //! by SIGTERM. redis-py, ioredis and node-redis send all kinds of requests meanwhile (`maintenance.py`,
-//! `maintenance.js`). They fail if the application gets an error, if a write is lost, or if a worker needs more than one
+//! `maintenance.js`). A test fails if the application gets an error, if a write is lost, or if a worker needs more than one
 //! new connection in an operation. Each test runs with libraries that listen to notifications, and with RESP2.
 //!
 //! | variable | effect |
@@ -12,15 +12,12 @@
 //! Its p99.9 must be at most 50 ms. That of a library is only printed: it contains the library's pause before it connects
 //! again.
 //!
-//! The scripts get the kind of deployment as `MODE`, and `CONNECTIONS` and `LISTENS`. The file
-//! `OPERATIONS` has a line for the start of each operation, in Unix milliseconds.
+//! The scripts get the kind of deployment as `MODE`, and `CONNECTIONS` and `LISTENS`. Their reports have times in Unix milliseconds.
 //!
 //! If a library is not installed, it is left out with a message. `cargo xtask peers` installs them.
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
 use std::net::SocketAddr;
-use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_interop::cluster::keys_in;
@@ -28,9 +25,9 @@ use quorate_interop::peers::{self, BackgroundWriter};
 use quorate_interop::sentinels::NAME;
 use quorate_interop::writers::{Plan, Writers};
 use quorate_interop::{
-    Hosts, Make, Ran, Server, TIMEOUT, Wire, await_that, cluster, free_port, is_measurement, size, tests,
+    Hosts, Make, Ran, Server, Shared, TIMEOUT, Wire, await_that, cluster, free_port, is_measurement, size, tests,
 };
-use tempfile::NamedTempFile;
+use serde_json::{Value, json};
 
 const SERVER: &str = "repl-diskless-sync-delay 0\nenable-debug-command yes";
 
@@ -57,44 +54,34 @@ fn maintain_with_libraries(maintain: fn(Kind)) {
 
 /// Clients that write until [`Clients::end`].
 struct Clients {
-    libraries: Vec<BackgroundWriter>,
+    libraries: Vec<(&'static str, BackgroundWriter)>,
     bare: Option<Writers>,
-    operations: NamedTempFile,
+    /// The start of each operation, in Unix milliseconds.
+    starts: Shared<Vec<f64>>,
 }
 
 impl Clients {
     fn start(mode: &str, kind: Kind, seeds: &[Server], servers: &[Server]) -> Clients {
-        let of_node = |library: &str, module: &str| {
-            let mut program = peers::node(module, "maintenance.js")?;
-            program.env("LIBRARY", library);
-            Some(program)
-        };
-        let programs = [
-            peers::python("redis", "maintenance.py"),
-            of_node("ioredis", "ioredis"),
-            of_node("node-redis", "@redis/client"),
-        ];
-        let connections = size([3; 3], [6, 22, 22]);
-        let operations = NamedTempFile::new().unwrap();
-        let start = |(program, connections): (Option<Command>, usize)| {
-            let mut program = program.filter(|_| kind != Kind::Bare)?;
-            program.env("OPERATIONS", operations.path()).envs([
-                ("MODE", mode),
-                ("CONNECTIONS", &connections.to_string()),
-                ("LISTENS", &(kind == Kind::Libraries).to_string()),
-            ]);
-            Some(BackgroundWriter::start(program, seeds.iter().map(Server::port)))
-        };
-        let libraries = programs.into_iter().zip(connections).filter_map(start).collect();
+        let mut libraries = Vec::new();
+        for (name, program, connections) in [
+            ("redis-py", peers::python("redis", "maintenance.py"), "6"),
+            ("ioredis", peers::node("ioredis", "maintenance.js"), "22"),
+            ("node-redis", peers::node("@redis/client", "maintenance.js"), "22"),
+        ] {
+            let Some(mut program) = program.filter(|_| kind != Kind::Bare) else { continue };
+            program.envs([("LIBRARY", name), ("MODE", mode), ("CONNECTIONS", size("3", connections))]);
+            program.env("LISTENS", (kind == Kind::Libraries).to_string());
+            libraries.push((name, BackgroundWriter::start(program, seeds.iter().map(Server::port))));
+        }
         let bare = (kind == Kind::Bare).then(|| Writers::start([Plan::steady(servers, 2000, TIMEOUT)]));
-        Clients { libraries, bare, operations }
+        Clients { libraries, bare, starts: Shared::default() }
     }
 
     /// Lets the clients work until the next operation: for 3 s in a measurement, as an operator would.
     fn rest(&self) {
         let end = Instant::now() + Duration::from_millis(size(300, 3000));
         await_that("the next operation is due", || Instant::now() >= end);
-        writeln!(self.operations.as_file(), "{}", UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+        self.starts.lock().push(UNIX_EPOCH.elapsed().unwrap().as_millis() as f64);
     }
 
     /// Restarts a server as an operator does.
@@ -113,12 +100,41 @@ impl Clients {
             println!("without a library: {bare}, {:?}", bare.take_notices());
             assert!(bare.latency(0.999) <= Duration::from_millis(50));
         }
-        let outcomes: Vec<_> = self.libraries.into_iter().map(BackgroundWriter::outcome).collect();
-        for Ok(output) | Err(output) in &outcomes {
-            print!("{output}");
+        for (name, library) in self.libraries {
+            let report = library.outcome().unwrap_or_else(|output| panic!("{name}: {output}"));
+            judge(name, &serde_json::from_str(&report).unwrap(), &self.starts.get());
         }
-        assert!(outcomes.iter().all(Result::is_ok));
     }
+}
+
+/// Checks the report of a library, and prints its figures from the first operation on.
+fn judge(name: &str, report: &Value, starts: &[f64]) {
+    let operation = |at: &Value| starts.iter().rposition(|start| Some(*start) <= at.as_f64());
+    let mut reconnects = 0;
+    for times in report["connected"].as_array().unwrap() {
+        let operations = Vec::from_iter(times.as_array().unwrap().iter().skip(1).map(operation));
+        reconnects = operations.chunk_by(PartialEq::eq).map(<[_]>::len).fold(reconnects, usize::max);
+    }
+    let mut requests = Vec::new();
+    let mut slowest = vec![0.0; starts.len()];
+    for call in report["calls"].as_array().unwrap() {
+        let Some(operation) = operation(&call["at"]) else { continue };
+        slowest[operation] = call["took"].as_f64().unwrap().max(slowest[operation]);
+        requests.extend(vec![call; call["requests"].as_u64().unwrap() as usize]);
+    }
+    // A library that is not idle during a call doesn't wait for the server: it computes, or waits for a core. Only Node.js tells that.
+    let [p999, idle] = ["took", "idle"].map(|field| {
+        let mut times = Vec::from_iter(requests.iter().map(|call| call[field].as_f64().unwrap_or(f64::NAN)));
+        times.sort_by(f64::total_cmp);
+        times[times.len() * 999 / 1000]
+    });
+    let rate = 1000.0 * requests.len() as f64 / (requests.last().unwrap()["at"].as_f64().unwrap() - starts[0]);
+    println!("{name}: {rate:.0} requests/s, p99.9 {p999:.1} ms (idle {idle:.1}), {reconnects} reconnects");
+    println!("  slowest call of each operation, ms: {slowest:.0?}");
+    assert_eq!(report["errors"], json!({}), "{name} gets errors");
+    assert_eq!(report["lost"], 0, "{name} loses writes");
+    // Outside of a measurement, operations follow each other so fast that a worker may notice one during the next.
+    assert!(reconnects <= size(2, 1), "a worker of {name} needs {reconnects} new connections in one operation");
 }
 
 /// A primary and a replica. As on two machines, they have the same port.
@@ -144,6 +160,10 @@ fn hand_over(from: &Server, to: &Server) {
 tests! {
     clients_of_one_primary_notice_no_failover_and_no_restart => maintain_with_libraries(maintain_pair);
     resp2_clients_of_one_primary_notice_no_failover => maintain_pair(Kind::Resp2);
+    clients_of_sentinels_notice_no_failover_and_no_restart => maintain_with_libraries(maintain_sentinels);
+    resp2_clients_of_sentinels_notice_no_failover_and_no_restart => maintain_sentinels(Kind::Resp2);
+    clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart => maintain_with_libraries(maintain_cluster);
+    resp2_clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart => maintain_cluster(Kind::Resp2);
 }
 
 fn maintain_pair(kind: Kind) {
@@ -163,11 +183,6 @@ fn maintain_pair(kind: Kind) {
     clients.rest();
     hand_over(&second, &first);
     clients.end(&first);
-}
-
-tests! {
-    clients_of_sentinels_notice_no_failover_and_no_restart => maintain_with_libraries(maintain_sentinels);
-    resp2_clients_of_sentinels_notice_no_failover_and_no_restart => maintain_sentinels(Kind::Resp2);
 }
 
 fn maintain_sentinels(kind: Kind) {
@@ -222,12 +237,6 @@ fn move_slots(source: &Server, target: &Server, (first, last): (u16, u16)) {
     await_that("the slots have moved", || target.try_ask(&exists).parse::<u8>().is_ok());
 }
 
-tests! {
-    clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart =>
-        maintain_with_libraries(maintain_cluster);
-    resp2_clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart => maintain_cluster(Kind::Resp2);
-}
-
 fn maintain_cluster(kind: Kind) {
     let mut nodes = cluster(3);
     let clients = Clients::start("cluster", kind, &nodes, &nodes);
@@ -245,16 +254,6 @@ fn maintain_cluster(kind: Kind) {
     }
     await_cluster(&nodes);
     clients.end(&nodes[0]);
-}
-
-#[test]
-fn the_connection_of_a_sentinel_is_never_relayed() {
-    let [old, new] = pair();
-    hand_over(&old, &new);
-    for (name, is_relayed) in [("application", true), ("sentinel-01234567-cmd", false)] {
-        let replies = old.ask(&format!("CLIENT SETNAME {name}; SET key value"));
-        assert_eq!(replies.ends_with("; OK"), is_relayed, "{name}: {replies}");
-    }
 }
 
 #[test]
@@ -332,12 +331,10 @@ fn the_parsers_of_client_libraries_understand_every_message() {
     for listener in &mut listeners {
         listener.catch_up();
     }
-    let source =
-        listeners.iter_mut().find(|it| !it.messages.is_empty()).expect("the clients of the source get messages");
     for name in ["SMIGRATING", "SMIGRATED"] {
-        source.await_message(name);
+        listeners[0].await_message(name);
     }
-    let messages = listener.messages + &source.messages;
+    let messages = listener.messages + &listeners[0].messages;
 
     // redis-rs has no meaning for them, and passes them to the application.
     let mut parser = redis::Parser::new();
@@ -354,8 +351,7 @@ fn the_parsers_of_client_libraries_understand_every_message() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("messages");
     std::fs::write(&file, &messages).unwrap();
-    let are_there = [peers::node("ioredis", ""), peers::node("@redis/client", "maintenance_parsers.js")];
-    let [_, of_node] = if are_there.iter().all(Option::is_some) { are_there } else { [None, None] };
+    let of_node = peers::node("ioredis", "").and(peers::node("@redis/client", "maintenance_parsers.js"));
     for mut program in [peers::python("redis", "maintenance_parsers.py"), of_node].into_iter().flatten() {
         let parsed = Ran::of(program.arg(&file));
         assert!(parsed.is_ok() && parsed.out.ends_with("all is well\n"), "{parsed}\n{messages:?}");

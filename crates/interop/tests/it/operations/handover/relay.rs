@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Make, Server, Talk, assert_contains, await_that};
+use quorate_interop::{Make, Server, Talk, assert_begins, assert_contains, await_that};
 
 use super::{SERVER, hand_over, pair, replica_of, sentinel_of};
 
@@ -11,13 +11,15 @@ use super::{SERVER, hand_over, pair, replica_of, sentinel_of};
 const LONG: &str = "failover-relay-time 600";
 
 #[test]
-fn commands_about_a_server_reach_the_server_of_the_connection() {
+fn commands_about_a_server_and_those_of_sentinels_reach_the_server_of_the_connection() {
     let [mut old, new] = pair(LONG);
     let mut operator = old.connect();
     hand_over(&old);
     let said = operator.ask("SET a 1; CONFIG GET port; INCR a; NONSENSE; DBSIZE; CLIENT SETNAME me; GET a");
     let unknown = "ERR unknown command 'NONSENSE', with args beginning with: ";
     assert_eq!(said, format!("OK; [port {}]; 2; {unknown}; 1; OK; 2", old.port()));
+    old.order("CLIENT SETNAME application; SET key value");
+    assert_begins(&old.ask("CLIENT SETNAME sentinel-01234567-cmd; SET key value"), "OK; READONLY");
     operator.converse(&[("ROLE", "[slave *"), ("FLUSHALL", "READONLY *")]);
     assert_contains(&operator.ask("MULTI; INCR a; CONFIG SET maxmemory-samples 7; EXEC"), &["EXECABORT"]);
     assert_eq!(operator.ask("SHUTDOWN NOSAVE"), "closed");
