@@ -1,4 +1,4 @@
-//! Tests `quorate status` and `quorate handover` with deployments of either make, healthy and not.
+//! Tests `quorate status` with deployments of either make, healthy and not.
 
 use std::net::SocketAddr;
 
@@ -71,11 +71,6 @@ fn tell_the_truth_about_sentinels(make: Make) {
     await_result("all nodes work again", quiet, |ran| ran.is_ok() && ran.out.is_empty());
 }
 
-tests! {
-    real_sentinels_and_servers_are_told_as_they_are => tell_the_truth_about_sentinels(Make::Redis);
-    our_sentinels_and_servers_are_told_as_they_are => tell_the_truth_about_sentinels(Make::Ours);
-}
-
 fn tell_the_truth_about_a_cluster(make: Make) {
     let Some(mut nodes) = Hosts::of_make(make, &cluster::EVEN) else { return };
     for node in &nodes {
@@ -110,6 +105,8 @@ fn tell_the_truth_about_a_cluster(make: Make) {
 }
 
 tests! {
+    real_sentinels_and_servers_are_told_as_they_are => tell_the_truth_about_sentinels(Make::Redis);
+    our_sentinels_and_servers_are_told_as_they_are => tell_the_truth_about_sentinels(Make::Ours);
     a_real_cluster_is_told_as_it_is => tell_the_truth_about_a_cluster(Make::Redis);
     our_cluster_is_told_as_it_is => tell_the_truth_about_a_cluster(Make::Ours);
 }
@@ -159,35 +156,6 @@ fn servers_for_majority_locks_are_told_as_what_they_are() {
     // With one server left, `status` can't tell that these servers grant locks, only that two are gone.
     servers[1].kill();
     status(&addresses, &[]).require(1, "1 of 3 nodes answer");
-}
-
-fn hand_over(address: SocketAddr) -> Ran {
-    tool(&format!("handover --within 60 --timeout 8000 {address}"))
-}
-
-#[test]
-fn a_server_hands_its_place_over_before_it_is_stopped() {
-    let primary = Server::configured(Make::Ours, "");
-    hand_over(primary.address()).require(1, "has no replica that could take its place");
-    let mut replicas = [(); 2].map(|()| primary.replica(""));
-    for replica in &replicas {
-        replica.await_link();
-    }
-    hand_over(replicas[0].address()).require(0, "has nothing to hand over: it can be stopped");
-    hand_over(primary.address()).require(0, "is no longer a primary: it can be stopped");
-    drop(primary);
-    replicas.sort_by_key(Server::is_primary);
-    let [other, new] = replicas;
-    assert!(new.is_primary() && other.is_linked(), "the other replica must follow at once");
-    assert_eq!(other.info("master_port"), new.port().to_string());
-
-    let all = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 3], "").unwrap();
-    hand_over(all.servers[0].address()).require(0, "SENTINEL FAILOVER mymaster");
-    assert_eq!(all.await_successor(all.servers[0].port()), 1);
-    let nodes = Hosts::of_make(Make::Ours, &cluster::EVEN).unwrap();
-    hand_over(nodes[0].address()).require(0, "CLUSTER FAILOVER");
-    assert_eq!(nodes[0].info("role"), "slave");
-    hand_over(localhost(free_port())).require(1, "connection refused");
 }
 
 #[test]

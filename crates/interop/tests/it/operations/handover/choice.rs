@@ -1,20 +1,41 @@
 //! Which server takes over, and which ones a Sentinel takes for the same.
 
-use quorate_client::Reply;
-use quorate_interop::{Hosts, Make, Server, Talk, await_that, is_redis_installed, skip_unless};
+use std::time::Duration;
+
+use quorate_interop::cluster::EVEN;
+use quorate_interop::router::{Directory, Discovery, Limits};
+use quorate_interop::writers::{Pace, Plan, Writers};
+use quorate_interop::{Hosts, Make, Server, TIMEOUT, await_that, is_redis_installed, skip_unless};
 
 use super::{SERVER, hand_over, pair, replica_of, sentinel_of, try_hand_over};
 
 #[test]
 fn the_priorities_of_replicas_decide() {
     let primary = Server::configured(Make::Ours, SERVER);
+    try_hand_over(&primary, 60).require(1, "has no replica that could take its place");
     let excluded = replica_of(&primary, "replica-priority 0");
     try_hand_over(&primary, 60).require(1, "replica-priority 0");
     assert!(primary.is_primary());
     let others = ["replica-priority 100", "replica-priority 10", ""].map(|line| replica_of(&primary, line));
-    hand_over(&primary);
-    assert!(others[1].is_primary());
-    assert_eq!(excluded.info("master_port"), others[1].port().to_string());
+    try_hand_over(&others[0], 60).require(0, "has nothing to hand over: it can be stopped");
+    try_hand_over(&primary, 60).require(0, "is no longer a primary: it can be stopped");
+    drop(primary);
+    assert!(others[1].is_primary() && others[0].is_linked(), "the other replicas must follow at once");
+    for replica in [&excluded, &others[0]] {
+        assert_eq!(replica.info("master_port"), others[1].port().to_string());
+    }
+}
+
+#[test]
+fn the_tool_asks_sentinels_or_a_cluster_and_fails_without_a_server() {
+    let all = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 3], "").unwrap();
+    try_hand_over(&all[0], 60).require(0, "SENTINEL FAILOVER mymaster");
+    assert_eq!(all.await_successor(all[0].port()), 1);
+    let mut nodes = Hosts::of_make(Make::Ours, &EVEN).unwrap();
+    try_hand_over(&nodes[0], 60).require(0, "CLUSTER FAILOVER");
+    assert_eq!(nodes[0].info("role"), "slave");
+    nodes.kill(0);
+    try_hand_over(&nodes[0], 60).require(1, "connection refused");
 }
 
 #[test]
@@ -69,16 +90,13 @@ fn a_primary_of_redis_is_paused_until_it_follows() {
     let primary = Server::configured(Make::Redis, "repl-diskless-sync-delay 0");
     let replica = replica_of(&primary, "");
     let _sentinel = sentinel_of(&primary, Make::Redis, "");
-    let mut client = primary.connect();
-    let acknowledged = std::thread::scope(|scope| {
-        let writer = scope.spawn(|| {
-            let mut write = || matches!(client.call(&["INCR", "n"]), Ok(Reply::Int(_)));
-            (0..60_000).take_while(|_| write()).inspect(|_| quorate_interop::pause()).count()
-        });
-        hand_over(&primary);
-        writer.join().unwrap()
-    });
-    assert_eq!(replica.connect().ask("GET n"), acknowledged.to_string());
+    let plan = Plan::new(Directory::of(Discovery::Pinned, [&primary]), "n");
+    let pace = Pace::Pause(Duration::from_millis(2));
+    let mut writers = Writers::start([Plan { limits: Limits::of(TIMEOUT), pace, ..plan }]);
+    writers.await_more(1);
+    hand_over(&primary);
+    writers.require_at(&replica);
+    assert_eq!(replica.ask("SCARD n"), writers.acknowledged().to_string());
 }
 
 #[test]

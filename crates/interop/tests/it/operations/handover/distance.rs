@@ -63,12 +63,8 @@ fn play(millis: u64) {
 
 #[test]
 fn distant_sentinels_neither_stop_writes_nor_miss_a_failure() {
-    let distances = [30, 150, 300];
-    if is_measurement() {
-        for distance in distances {
-            play(distance);
-        }
-        return;
+    // A measurement needs the machine for each distance.
+    for distances in [30, 150, 300].chunks(size(3, 1)) {
+        side_by_side(distances.iter().copied(), play);
     }
-    side_by_side(distances, play);
 }
