@@ -55,15 +55,11 @@ impl Bank {
         bank
     }
 
-    pub(super) fn count(&self) -> usize {
-        self.transfers.lock().len()
-    }
-
     /// Waits for `more` acknowledged transfers.
     #[track_caller]
     pub(super) fn go_on(&self, more: u64) {
-        let goal = self.count() + more as usize;
-        await_that("transfers go on", || self.count() >= goal);
+        let goal = self.transfers.lock().len() + more as usize;
+        await_that("transfers go on", || self.transfers.lock().len() >= goal);
     }
 
     pub(super) fn close(mut self) -> Vec<Transfer> {

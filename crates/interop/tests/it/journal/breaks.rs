@@ -1,7 +1,7 @@
 //! Backups whose source or target is no longer what it was.
 
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::{Hosts, Server, await_that, side_by_side, signal};
+use quorate_interop::{Hosts, Server, await_that, side_by_side, signal, tests};
 
 use super::tools::{QUICK, Tools};
 
@@ -65,20 +65,6 @@ fn a_backup_stays_with_its_primary_when_a_stranger_gets_the_address_of_a_replica
 }
 
 #[test]
-fn a_break_after_a_flush_does_not_hide_that_flush() {
-    let tools = Tools::new();
-    let [mut source, target] = [(); 2].map(|()| Server::start(&["--save", ""]));
-    source.order("SET a 1");
-    let _backup = tools.record(source.address(), QUICK);
-    source.order("FLUSHALL");
-    tools.await_upload();
-    source.restart();
-    tools.await_upload();
-    tools.must(&format!("backup restore archive {} --before-flush", target.address()));
-    assert_eq!(target.ask("GET a"), "1");
-}
-
-#[test]
 fn the_advised_flush_of_a_used_target_spoils_no_restore() {
     side_by_side(["", " --before-flush"], |option| {
         let tools = Tools::new();
@@ -133,20 +119,25 @@ fn an_undo_takes_no_older_flush_and_adds_none() {
     assert_eq!(target.ask("MGET pilot order"), "[nil paid]", "a time in seconds names each flush of that second");
 }
 
-#[test]
-fn one_loss_is_one_break_and_hides_no_flush_of_an_earlier_journal() {
-    side_by_side([("1h", 1), ("2s", 2)], |(full_every, copies)| lose_source_after_flush(full_every, copies));
+tests! {
+    a_break_after_a_flush_does_not_hide_that_flush => lose_source_after_flush(None, 1);
+    one_loss_is_one_break_and_hides_no_flush_of_an_earlier_journal => lose_source_after_flush(Some("1h"), 1);
+    one_loss_is_one_break_also_for_two_journals => lose_source_after_flush(Some("2s"), 2);
 }
 
-fn lose_source_after_flush(full_every: &str, copies: u64) {
+/// With `full_every`, a backup with another spool takes over between the flush and the loss.
+fn lose_source_after_flush(full_every: Option<&str>, copies: u64) {
     let tools = Tools::new();
     let [mut source, target] = [(); 2].map(|()| Server::start(&["--save", ""]));
     source.order("SET a 1");
     let mut backup = tools.record(source.address(), QUICK);
     source.order("FLUSHALL");
-    backup.stop();
-    let options = format!("--dir second --upload-every 100ms --full-every {full_every}");
-    let mut backup = tools.record(source.address(), &options);
+    if let Some(time) = full_every {
+        backup.stop();
+        backup = tools.record(source.address(), &format!("--dir second --upload-every 100ms --full-every {time}"));
+    } else {
+        tools.await_upload();
+    }
     source.restart();
     await_that("the journals have copied the new server", || source.figure("sync_full") >= copies);
     tools.await_upload();

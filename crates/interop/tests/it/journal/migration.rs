@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::certificates::Authority;
-use quorate_interop::cluster::{EVEN, lone, start};
+use quorate_interop::cluster::EVEN;
 use quorate_interop::fake::{self, EMPTY_SNAPSHOT};
 use quorate_interop::router::{Directory, Discovery};
-use quorate_interop::{Hosts, Make, Ran, Server, Talk, await_that, free_port, quorate, shown, tool};
+use quorate_interop::{Hosts, Make, Ran, Server, Talk, await_that, free_port, shown, tool};
 
 use super::bank::{Bank, Layout, audit, require, router};
 use super::site::{self, await_equal};
@@ -111,8 +111,7 @@ fn migrate(servers: &mut Hosts, clients: &Directory, layout: Layout, await_succe
 #[test]
 fn a_redis_cluster_migrates_through_a_failover() {
     let options = ["--enable-debug-command", "yes", "--cluster-node-timeout", "1000"];
-    let Some(started) = (0..6).map(|_| start(Make::Redis88, &options)).collect() else { return };
-    let mut servers = Hosts::join(started, &EVEN);
+    let Some(mut servers) = Hosts::mixed(&[Make::Redis88; 6], &EVEN, &options) else { return };
     let clients = Directory::of(Discovery::Nodes, &servers);
     migrate(&mut servers, &clients, Layout::OneSlot, |servers| servers[3].await_info("role", "master"));
 }
@@ -279,27 +278,18 @@ fn no_earlier_answer_of_a_sentinel_is_enough_for_a_switch() {
 /// The rights that docs/migrate.md lists.
 const READER: &str = "ACL SETUSER reader on >secret ~* +info +select +scan +dump +pttl +cluster|nodes";
 
-fn lone_target() -> Server {
-    let target = lone(&[]);
-    target.order("CLUSTER ADDSLOTSRANGE 0 16383");
-    await_that("the target serves", || target.is_cluster_ok());
-    target
-}
-
 /// Hosted services forbid PSYNC.
 #[test]
 fn a_source_without_psync_leaves_the_target_open_and_is_copied_as_advised() {
-    let target = lone_target();
+    let target = &Hosts::form(1, 0, &[])[0];
     let user = ["--user", "default", "on", "nopass", "~*", "+@all", "-psync", "-migrate"];
     let denied = Server::each(&[Make::Ours, Make::Redis], &user);
     let hidden = Server::each(&[Make::Redis], &["--rename-command", "PSYNC", "hidden"]);
     for source in denied.chain(hidden) {
         source.order("SET kept 1");
-        let [old, new] = [&source, &target].map(|server| server.address().to_string());
-        let directory = tempfile::tempdir().unwrap();
-        let mut serve = quorate(&format!("link serve {new} --from {old} --listen 127.0.0.1:{} --dir", free_port()));
-        let served = Ran::of(serve.arg(directory.path()).env("QUORATE_LINK_SECRET", "s".repeat(64)));
-        for ran in [served, tool(&format!("migrate check {old} --link"))] {
+        let [old, new] = [&source, target].map(|server| server.address().to_string());
+        let serve = format!("link serve {new} --from {old} --listen 127.0.0.1:{} --dir link", free_port());
+        for ran in [Tools::new().run(&serve), tool(&format!("migrate check {old} --link"))] {
             let said = ran.said();
             assert!(!ran.is_ok() && said.contains("PSYNC"), "{ran}");
             let advice = said[said.find("cluster import").expect(&said)..].lines().next().unwrap();
@@ -319,7 +309,7 @@ fn a_cluster_is_copied_with_tls_and_a_user_that_only_reads() {
         node.order(READER);
         node.connect().fill(100, (0..250).map(|number| format!("SET {tag}{number} {number} EX 9000")));
     }
-    let new = lone_target();
+    let new = &Hosts::form(1, 0, &[])[0];
     let flags = authority.flags().replace("--", "--from-");
     let from = format!("--from rediss://reader:secret@127.0.0.1:{} {flags}", tls_ports[0]);
     let import = |options: &str| tool(&format!("cluster import {} {from} {options}", new.address()));

@@ -1,6 +1,7 @@
 //! A deployment of any shape, and the faults that it has to survive.
 
 use quorate_interop::contents::Contents;
+use quorate_interop::harness::fault::Fault;
 use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::{Hosts, Server, Talk as _, await_data, dataset};
 use quorate_stdx::Rng;
@@ -45,16 +46,16 @@ pub(super) fn kill_primary(site: &mut Hosts, rng: &mut Rng) {
     let leaders = Vec::from_iter((0..site.len()).filter(|host| site.leads(*host)));
     let victim = leaders[rng.below(leaders.len() as u64) as usize];
     if site.len() == 1 {
-        return site.start(victim);
+        return site.strike(&Fault::Restart(victim));
     }
     let heir = site.running().position(|node| node.info("master_port") == site[victim].port().to_string()).unwrap();
-    site.kill(victim);
+    site.cause(&Fault::Kill(victim));
     // One of two primaries is no majority.
     if leaders.len() == 2 {
         site.node(heir).order("CLUSTER FAILOVER TAKEOVER");
     }
     site.node(heir).await_info("role", "master");
-    site.start(victim);
+    site.heal(&Fault::Kill(victim));
     site.node(victim).await_link();
 }
 

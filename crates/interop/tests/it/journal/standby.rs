@@ -76,6 +76,14 @@ impl Pair {
         source.unwrap()
     }
 
+    /// Waits until a link knows that its site is fenced. Returns the writes that it has set aside.
+    #[track_caller]
+    fn await_fence(&self, at: usize) -> String {
+        await_that("the old link knows", || self.status(at)["role"] == "fenced");
+        let files = self.tools.files(&format!("site-{at}/set-aside"));
+        files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect()
+    }
+
     fn lose_directory(&mut self, at: usize) {
         self.links[at].kill();
         std::fs::remove_dir_all(self.tools.path(&format!("site-{at}"))).unwrap();
@@ -154,9 +162,7 @@ fn a_promotion_leaves_no_half_transfer_and_the_old_site_sets_the_rest_aside() {
         if loss == 1 {
             pair.links[old].restart();
         }
-        await_that("the old link knows", || pair.status(old)["role"] == "fenced");
-        let files = pair.tools.files(&format!("site-{old}/set-aside"));
-        let saved: String = files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
+        let saved = pair.await_fence(old);
         for transfer in &transfers {
             let is_saved = saved.contains(&entry(transfer.id));
             assert!(is_saved != kept.contains(&transfer.id), "{transfer:?} is set aside: {is_saved}");
@@ -266,14 +272,17 @@ fn a_partition_shows_as_lag_and_needs_no_new_copy() {
 }
 
 #[test]
-fn a_fenced_site_counts_as_down_and_loses_its_late_users_when_it_rejoins() {
+fn a_fenced_site_counts_as_down_sets_deletions_but_no_expiry_aside_and_loses_its_late_users_when_it_rejoins() {
     let mut pair = Pair::of([1, 1], Duration::ZERO);
     pair.links[0].kill();
     pair.sites[0].connect(0).order("ACL SETUSER late on");
+    assert_eq!(pair.sites[0].node(0).ask("SET expired 1 PX 1; SET deleted 1; DEL deleted"), "OK; OK; 1");
+    pair.sites[0].node(0).await_info("expired_keys", "1");
     pair.tools.must(&pair.line("promote --yes", 1));
     pair.links[0].restart();
     await_that("the servers know the new term", || pair.sites[0].node(0).info("journal0").contains("term=2"));
-    await_that("the old link knows", || pair.status(0)["role"] == "fenced");
+    let saved = pair.await_fence(0);
+    assert_eq!(["expired", "deleted"].map(|key| saved.matches(key).count()), [1, 2], "{saved}");
     let status = pair.tools.json(&format!("status {}", pair.sites[0].node(0).address()));
     assert_eq!(status["read_only"], "fenced", "{status}");
 
@@ -458,19 +467,6 @@ fn a_switch_refuses_a_standby_with_too_little_memory_unless_it_is_forced() {
 }
 
 #[test]
-fn the_old_site_sets_the_deletions_of_clients_aside_but_no_expiry() {
-    let mut pair = Pair::of([1, 1], Duration::ZERO);
-    pair.links[0].kill();
-    assert_eq!(pair.sites[0].node(0).ask("SET expired 1 PX 1; SET deleted 1; DEL deleted"), "OK; OK; 1");
-    pair.sites[0].node(0).await_info("expired_keys", "1");
-    pair.tools.must(&pair.line("promote --yes", 1));
-    pair.links[0].restart();
-    await_that("the old link knows", || pair.status(0)["role"] == "fenced");
-    let saved = std::fs::read_to_string(&pair.tools.files("site-0/set-aside")[0]).unwrap();
-    assert_eq!(["expired", "deleted"].map(|key| saved.matches(key).count()), [1, 2], "{saved}");
-}
-
-#[test]
 fn the_old_site_sets_only_its_late_functions_and_users_aside() {
     let mut pair = Pair::start(vec![site::filled(1, 0), site::start(1, 0)], Duration::ZERO);
     pair.links[0].kill();
@@ -604,8 +600,7 @@ fn a_fenced_site_is_promoted_when_the_other_one_is_lost_too_and_a_rebuilt_one_fo
 
     let rebuilt = site::start(1, 0);
     let [east, west] = pair.addresses;
-    let _link = pair
-        .tools
-        .start(&format!("link serve {} --dir site-1 --listen {west} --peer {east}", rebuilt.plain_address(0)));
+    let line = format!("link serve {} --dir site-1 --listen {west} --peer {east}", rebuilt.plain_address(0));
+    let _link = pair.tools.start(&line);
     await_data("the rebuilt site follows", || rebuilt.node(0).ask("GET a") == "1");
 }
