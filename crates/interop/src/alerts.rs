@@ -1,4 +1,5 @@
-//! Lets `promtool test rules` evaluate `deploy/prometheus/alerts.yml` on metrics that a test has read.
+//! Lets `promtool test rules` evaluate `deploy/prometheus/alerts.yml` on metrics that a test has read. Each check panics if promtool
+//! is not installed.
 
 use std::process::Command;
 
@@ -20,9 +21,6 @@ pub type Scrape = (String, Option<String>);
 ///
 /// # Errors
 /// promtool's report, if other alerts fire.
-///
-/// # Panics
-/// If promtool is not installed.
 pub fn check(scrapes: &[Scrape], names: &[&str], wakes: bool) -> Result<(), String> {
     check_series(&series(scrapes), names, wakes)
 }
@@ -31,9 +29,6 @@ pub fn check(scrapes: &[Scrape], names: &[&str], wakes: bool) -> Result<(), Stri
 ///
 /// # Errors
 /// promtool's report, if other alerts fire.
-///
-/// # Panics
-/// If promtool is not installed.
 pub fn check_series(lines: &[String], names: &[&str], wakes: bool) -> Result<(), String> {
     let firing = Vec::from_iter(names.iter().map(|name| format!("{{alertname={name:?}}}")));
     let mut expected = vec![at_end(r#"group by (alertname) (ALERTS{alertstate="firing"})"#, &firing)];
@@ -47,9 +42,6 @@ pub fn check_series(lines: &[String], names: &[&str], wakes: bool) -> Result<(),
 ///
 /// # Errors
 /// promtool's report, if none does.
-///
-/// # Panics
-/// If promtool is not installed.
 pub fn check_page(scrapes: &[Scrape]) -> Result<(), String> {
     evaluate(&series(scrapes), &[page_in_time()])
 }

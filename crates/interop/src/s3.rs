@@ -72,11 +72,6 @@ impl S3 {
         Archive::open_with(&self.location(prefix), self.environment()).expect("the prefix is valid")
     }
 
-    /// Ends the server with SIGKILL. It keeps the objects that it has acknowledged.
-    pub fn kill(&mut self) {
-        self.child = None;
-    }
-
     fn spawn(&self, parts: &[&str]) -> Process {
         let mut command = Command::new(&self.program);
         command.args(["-logtostderr", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]).args(parts);
@@ -90,12 +85,12 @@ impl S3 {
         Process::logged(&mut command, self.place.path().join("log"))
     }
 
-    /// Kills the server if it runs, and starts it with the same ports and objects. That takes about 3 s.
+    /// Kills the server if it runs, and starts it with the same ports and the acknowledged objects. That takes about 3 s.
     ///
     /// # Panics
     /// If it does not come up.
     pub fn restart(&mut self) {
-        self.kill();
+        self.child = None;
         let [master, grpc] = self.ports[2];
         self.child = Some(self.spawn(&["-s3", "-master=false", &format!("-master.peers=127.0.0.1:{master}.{grpc}")]));
         let [[port, _], [filer, _], ..] = self.ports;
@@ -116,7 +111,7 @@ impl S3 {
 
 impl Drop for S3 {
     fn drop(&mut self) {
-        self.kill();
+        self.child = None;
         self.master = None;
         // No option moves these sockets into our directory.
         for (_, path) in self.log().lines().filter_map(|line| line.split_once("gRPC also listening on Unix socket ")) {

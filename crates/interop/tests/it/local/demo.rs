@@ -3,7 +3,7 @@
 //! Most of them count lost acknowledged writes, and these tests accept losses. On a busy machine, a replica can be far
 //! behind when its primary is killed.
 
-use quorate_interop::tool;
+use quorate_interop::{tests, tool};
 
 /// The output must have these parts, and end with the lost writes. The exit status must tell whether there are any. Returns whether
 /// there are none.
@@ -15,25 +15,14 @@ fn counts_its_losses(name: &str, parts: &[&str]) -> bool {
     demo.is_ok()
 }
 
-#[test]
-fn writes_go_on_after_the_best_replica_was_made_primary() {
-    counts_its_losses("replication", &["writes are acknowledged again"]);
-}
-
-#[test]
-fn durable_writes_wait_for_the_replicas_and_none_is_lost() {
-    assert!(counts_its_losses("durable", &[" 0 writes were acknowledged meanwhile"]));
-}
-
-#[test]
-fn writes_go_on_when_sentinels_have_found_another_primary() {
-    counts_its_losses("sentinel", &["writes are acknowledged again", "it follows port"]);
-}
-
-#[test]
-fn writes_to_a_cluster_go_on_when_a_primary_dies_and_when_slots_move() {
-    let parts = [" has taken over, and writes go on", "it follows port", "it owns ", " follows it and is in sync"];
-    counts_its_losses("cluster", &parts);
+tests! {
+    writes_go_on_after_the_best_replica_was_made_primary => counts_its_losses("replication", &["writes are acknowledged again"]);
+    durable_writes_wait_for_the_replicas_and_none_is_lost =>
+        assert!(counts_its_losses("durable", &[" 0 writes were acknowledged meanwhile"]));
+    writes_go_on_when_sentinels_have_found_another_primary =>
+        counts_its_losses("sentinel", &["writes are acknowledged again", "it follows port"]);
+    writes_to_a_cluster_go_on_when_a_primary_dies_and_when_slots_move =>
+        counts_its_losses("cluster", &[" has taken over, and writes go on", "it follows port", "it owns ", " follows it and is in sync"]);
 }
 
 #[test]

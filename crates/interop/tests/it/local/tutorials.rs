@@ -55,9 +55,8 @@ fn steps(text: &str) -> Vec<Step> {
     steps
 }
 
-/// Runs the commands of a page, and `check` after each of them. Returns the directory in which they ran, and their output. No server
-/// runs any more.
-fn follow(text: &str, check: &str) -> (Hosts, Ran) {
+/// Runs the commands of a page, and `check` after each of them. All must succeed.
+fn follow(text: &str, check: &str) {
     let local = Hosts::for_trial();
     std::os::unix::fs::symlink(binary(), local.place().join("quorate")).unwrap();
     let base = local.first_port();
@@ -80,7 +79,7 @@ fn follow(text: &str, check: &str) -> (Hosts, Ran) {
     for port in [base, base + 1000] {
         drop(try_ask(localhost(port), "SHUTDOWN NOSAVE"));
     }
-    (local, ran)
+    ran.must();
 }
 
 /// They mostly wait, and each has its own ports.
@@ -88,7 +87,7 @@ fn follow(text: &str, check: &str) -> (Hosts, Ran) {
 fn the_tutorials_work_as_they_are_written() {
     let pages = ["cluster", "sentinels", "replicas", "locks"];
     let texts = pages.iter().map_while(|page| read(&format!("howto/{page}.md")));
-    in_parallel(3, texts.collect(), |text| follow(&text, ":").1.must());
+    in_parallel(3, texts.collect(), |text| follow(&text, ":"));
 }
 
 #[test]
@@ -97,9 +96,9 @@ fn backups_are_restored_with_and_without_an_append_only_file_and_never_lost() {
     const UNCHANGED: &str = "if [ -f kept ]; then cmp kept backup/dump.rdb; \
         elif [ -f backup/dump.rdb ]; then cp backup/dump.rdb kept; fi";
     let Some(text) = read("snapshots.md") else { return };
-    follow(&text, UNCHANGED).1.must();
+    follow(&text, UNCHANGED);
     let (of_server, _) = text.split_once("\n## A cluster").unwrap();
     let without = of_server.replace("appendonly yes", "appendonly no");
     assert_ne!(without, of_server);
-    follow(&without, UNCHANGED).1.must();
+    follow(&without, UNCHANGED);
 }

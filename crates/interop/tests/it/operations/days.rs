@@ -29,14 +29,10 @@ fn ends_well(day: &str) {
     assert!(outcome.writes > 0, "{outcome:?}");
 }
 
-#[test]
-fn durable_writes_are_switched_on_in_each_running_deployment() {
-    for topology in ["replication", "sentinel", "cluster"] {
-        ends_well(&format!("{topology} everysec switch-durable:0"));
-    }
-}
-
 tests! {
+    durable_writes_are_switched_on_at_running_replicas => ends_well("replication everysec switch-durable:0");
+    durable_writes_are_switched_on_under_running_sentinels => ends_well("sentinel everysec switch-durable:0");
+    durable_writes_are_switched_on_in_a_running_cluster => ends_well("cluster everysec switch-durable:0");
     a_durable_shard_under_sentinels_survives_a_kill_and_a_lost_directory =>
         ends_well("sentinel durable,password,types,expiries,readers,transactions kill:0,lose-directory:2");
     replicas_with_names_and_tls_get_a_new_certificate_and_a_new_primary =>

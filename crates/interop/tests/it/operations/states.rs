@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_interop::cluster::{addresses, shares};
 use quorate_interop::dashboard::Dashboard;
+use quorate_interop::harness::fault::Fault::{self, Kill, Pause};
 use quorate_interop::harness::runs::in_parallel;
 use quorate_interop::metrics::{self, server};
 use quorate_interop::sentinels::NAME;
@@ -54,22 +55,22 @@ static STATES: [State; 36] = [
     healthy("a single server", || vec![server("")], &[200]),
     healthy("a server with a password", locked, &[200]),
     healthy("a primary and its replica", || pair("", ""), &[200, 200]),
-    degraded("the replica has ended", || killed(pair("", ""), &[1]), &[200, 0], &[GONE]),
-    degraded("the replica hangs", || stopped(pair("", ""), &[1]), &[200, 0], &[GONE]),
+    degraded("the replica has ended", || hit(pair("", ""), Kill, &[1]), &[200, 0], &[GONE]),
+    degraded("the replica hangs", || hit(pair("", ""), Pause, &[1]), &[200, 0], &[GONE]),
     degraded("the replica is cut off", cut_off, &[200, 503], &[BROKEN]),
     degraded("the replica has a wrong password", refused, &[200, 503], &[BROKEN]),
     degraded("the replica copies the dataset", copying, &[200, 503], &[BROKEN, DEGRADED]),
     down("the primary has lost its data", emptied, &[200, 503], &[BROKEN, "RedisReplicaKeepsData"]),
-    down("the primary has ended", || killed(pair("", ""), &[0]), &[0, 503], &[GONE, BROKEN]),
+    down("the primary has ended", || hit(pair("", ""), Kill, &[0]), &[0, 503], &[GONE, BROKEN]),
     down("both servers are primaries", split, &[200, 200], &["QuorateTwoPrimaries"]),
-    down("the primary hangs", || stopped(pair("", ""), &[0]), &[0, 200], &[GONE]),
+    down("the primary hangs", || hit(pair("", ""), Pause, &[0]), &[0, 200], &[GONE]),
     down("the primary loads its dataset", loading, &[503], &[NO_WRITES]),
     down("writes are paused", || paused("WRITE"), &[503, 200], &[NO_WRITES]),
     down("all clients are paused", || paused("ALL"), &[503, 200], &[NO_WRITES]),
     down("the disk is full", || full_disk("yes"), &[503], &[NO_WRITES, "RedisSnapshotFailed"]),
     degraded("a snapshot failed, and writes go on", || full_disk("no"), &[200], &["RedisSnapshotFailed"]),
     down("durable writes need a replica", || vec![server("sync-replication yes")], &[200], &[NO_WRITES]),
-    down("durable writes have lost their only replica", || killed(durable(), &[1]), &[503, 0], &[GONE, NO_WRITES]),
+    down("durable writes have lost their one replica", || hit(durable(), Kill, &[1]), &[503, 0], &[GONE, NO_WRITES]),
     degraded("a primary is alone in its sync set", forced, &[200], &["RedisAloneInSyncSet"]),
     degraded("the memory is nearly full", full_memory, &[200], &[MEMORY]),
     down("the memory is full", || exhausted("noeviction"), &[200], &[NO_WRITES, MEMORY]),
@@ -78,16 +79,16 @@ static STATES: [State; 36] = [
     down("the primary runs a long script", busy, &[503, 200], &["RedisDown", NO_WRITES]),
     degraded("maxmemory leaves no room", || vec![server("maxmemory 1gb\nmemory-limit 1gb")], &[200], &[DEGRADED]),
     healthy("a cluster with a node that is idle", idle_node, &[200; 3]),
-    down("the primary of a cluster has ended", || killed(cluster(2), &[0]), &[0, 503], &[GONE, BROKEN, CLUSTER_DOWN]),
+    down("a cluster's primary has ended", || hit(cluster(2), Kill, &[0]), &[0, 503], &[GONE, BROKEN, CLUSTER_DOWN]),
     healthy("a cluster", || cluster(2), &[200, 200]),
     degraded("a shard without a replica", || cluster(1), &[200], &["RedisNoReplica"]),
     down("slots without an owner", orphaned_slot, &[503], &[NO_WRITES, "RedisNoReplica", CLUSTER_DOWN]),
     healthy("three Sentinels", watched, &[200; 5]),
-    degraded("two of three Sentinels have ended", || killed(watched(), &[3, 4]), &[200, 200, 200, 0, 0], MINORITY),
-    degraded("two of three Sentinels hang", || stopped(watched(), &[3, 4]), &[200, 200, 200, 0, 0], MINORITY),
+    degraded("two of three Sentinels have ended", || hit(watched(), Kill, &[3, 4]), &[200, 200, 200, 0, 0], MINORITY),
+    degraded("two of three Sentinels hang", || hit(watched(), Pause, &[3, 4]), &[200, 200, 200, 0, 0], MINORITY),
     down(
         "two of three Sentinels and the replica hang",
-        || stopped(watched(), &[1, 3, 4]),
+        || hit(watched(), Pause, &[1, 3, 4]),
         &[503, 0, 200, 0, 0],
         &[GONE, NO_WRITES, NO_QUORUM, DEGRADED],
     ),
@@ -102,22 +103,16 @@ const AT_ONCE: usize = 4;
 fn pair(of_primary: &str, of_replica: &str) -> Vec<Server> {
     let primary = server(of_primary);
     let replica = server(&format!("{}\n{of_replica}", primary.replicaof()));
-    replica.await_info("master_link_status", "up");
+    replica.await_link();
     vec![primary, replica]
 }
 
-fn killed(mut nodes: Vec<Server>, gone: &[usize]) -> Vec<Server> {
-    for index in gone {
-        nodes[*index].kill();
+fn hit(nodes: Vec<Server>, fault: fn(usize) -> Fault, victims: &[usize]) -> Vec<Server> {
+    let mut hosts = Hosts::of(nodes);
+    for victim in victims {
+        hosts.cause(&fault(*victim));
     }
-    nodes
-}
-
-fn stopped(nodes: Vec<Server>, hanging: &[usize]) -> Vec<Server> {
-    for index in hanging {
-        nodes[*index].signal("-STOP");
-    }
-    nodes
+    hosts.servers
 }
 
 /// Sends requests to the first node.
@@ -155,7 +150,7 @@ fn copying() -> Vec<Server> {
     primary.order("SET key value");
     // The start waits for PONG, which a loading replica does not give.
     let replica = server("");
-    replica.order(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
+    replica.order(&primary.replicaof());
     replica.await_info("master_sync_in_progress", "1");
     vec![primary, replica]
 }

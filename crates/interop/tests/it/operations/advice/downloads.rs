@@ -19,13 +19,11 @@ fn a_replica_without_its_primary_gives_a_snapshot_and_keeps_its_history() {
 
 #[test]
 fn each_member_of_a_sync_set_gives_a_snapshot_when_it_restarts_alone() {
-    let mut servers: [Server; 3] = shard(ALWAYS);
+    let mut servers = Hosts::of(shard::<3>(ALWAYS).into());
     set(&servers[0], "a", "1");
     set(&servers[0], "b", "2");
     await_that("the replica has both keys", || servers[1].info("db0").starts_with("keys=2,"));
-    for server in &mut servers {
-        server.kill();
-    }
+    servers.kill_all();
     for server in &mut servers[..2] {
         server.spawn();
         await_that("it has loaded", || server.info("db0").starts_with("keys=2,") && server.info("loading") == "0");
