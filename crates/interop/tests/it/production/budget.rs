@@ -16,9 +16,9 @@ use quorate_interop::{assert_contains, assert_in_time, await_that, setting, test
 use self::site::Site;
 use self::story::{Entry, Form, Incident, Load, Pace, Scene, Story, Work};
 
-fn play(story: &Story, directives: &str) {
+fn play(story: &Story, options: &str) {
     println!("{story:?}");
-    let Some(mut site) = Site::start(story, directives) else { return };
+    let Some(mut site) = Site::start(story, options) else { return };
     site.play(story);
 }
 
@@ -104,7 +104,7 @@ fn long_replies_on_four_threads_stay_within_the_budget() {
         slow_reads(Entry::Replica, 15, 8_000_000, Form::Script),
         calm(Entry::Primary, longest),
     ];
-    play(&Story { shard_count: 1, fill_percent: 70, scenes }, "network-threads 4");
+    play(&Story { shard_count: 1, fill_percent: 70, scenes }, "--set network-threads=4");
 }
 
 #[test]

@@ -23,6 +23,15 @@ pub(super) fn parts_of(shop: &Hosts, host: usize, ending: &str) -> Vec<PathBuf> 
     entries.map(|entry| entry.unwrap().path()).filter(|path| path.to_str().unwrap().ends_with(ending)).collect()
 }
 
+pub(super) fn count_in_logs(shop: &Hosts, text: &str) -> usize {
+    shop.iter().map(|host| host.log().matches(text).count()).sum()
+}
+
+/// INFO forgets those of a host that has restarted.
+pub(super) fn count_full_syncs(shop: &Hosts) -> usize {
+    count_in_logs(shop, "Full resync from")
+}
+
 /// Repeats a request with redis-cli until its reply contains `text`.
 #[track_caller]
 pub(super) fn await_text(shop: &Hosts, host: usize, port: u16, line: &str, text: &str) {

@@ -11,6 +11,8 @@ use quorate_interop::{
     try_ask,
 };
 
+use super::operator::count_full_syncs;
+
 const HOSTS: [usize; 3] = [1, 2, 3];
 /// The digest of ten million keys takes long.
 const REPLY_LIMIT: Duration = Duration::from_secs(300);
@@ -51,11 +53,6 @@ fn require_equal_data(shop: &Hosts) {
         let digests = HOSTS.map(|host| node(shop, host).ask("DEBUG DIGEST"));
         digests.iter().all(|digest| digest.len() == 40 && *digest == digests[0])
     });
-}
-
-/// The logs outlive the processes, and their counters don't.
-fn count_full_syncs(shop: &Hosts) -> usize {
-    HOSTS.into_iter().map(|host| shop[host].log().matches("Full resync from").count()).sum()
 }
 
 /// The last increment of the append-only file.

@@ -1,6 +1,7 @@
 //! A connection that keeps neither its requests nor its replies, so that hundreds can move megabytes at once.
 
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
+use std::borrow::Cow;
+use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::LazyLock;
 
@@ -12,13 +13,6 @@ static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut rng = quorate_stdx::Rng::new(1);
     Vec::from_iter((0..1 << 15).flat_map(|_| rng.next_u64().to_le_bytes()))
 });
-
-#[derive(Clone, Copy)]
-pub(super) enum Word<'w> {
-    Text(&'w str),
-    /// So many bytes of filler.
-    Value(usize),
-}
 
 /// The sum of some replies.
 #[derive(Debug, Default)]
@@ -33,8 +27,10 @@ pub(super) struct Heard {
 
 pub(super) struct Application {
     reader: BufReader<TcpStream>,
-    /// Short parts of requests that are not sent yet.
-    unsent: Vec<u8>,
+    /// The parts of the queued requests. Values borrow the filler.
+    unsent: Vec<Cow<'static, [u8]>>,
+    /// The replies and messages that it still expects.
+    pub(super) open_count: usize,
     /// It pauses before each read.
     pub(super) is_slow: bool,
 }
@@ -45,54 +41,62 @@ impl Application {
         stream.set_nodelay(true).unwrap();
         stream.set_read_timeout(Some(4 * TIMEOUT)).unwrap();
         stream.set_write_timeout(Some(4 * TIMEOUT)).unwrap();
-        let mut application =
-            Application { reader: BufReader::with_capacity(32 << 10, stream), unsent: Vec::new(), is_slow: false };
+        let reader = BufReader::with_capacity(32 << 10, stream);
+        let mut application = Application { reader, unsent: Vec::new(), open_count: 0, is_slow: false };
         application.say(&format!("AUTH {password}"));
         application
     }
 
-    /// Queues a short request, whose words have spaces between them.
-    pub(super) fn say(&mut self, request: &str) {
-        self.unsent.extend_from_slice(request.as_bytes());
-        self.unsent.extend_from_slice(b"\r\n");
+    /// Queues inline requests, which `; ` separates.
+    pub(super) fn say(&mut self, requests: &str) {
+        self.open_count += requests.split("; ").count();
+        self.unsent.push(format!("{}\r\n", requests.replace("; ", "\r\n")).into_bytes().into());
     }
 
-    pub(super) fn send(&mut self, words: &[Word<'_>]) -> io::Result<()> {
-        write!(self.unsent, "*{}\r\n", words.len())?;
-        for word in words {
-            match *word {
-                Word::Text(text) => write!(self.unsent, "${}\r\n{text}", text.len())?,
-                Word::Value(len) => {
-                    write!(self.unsent, "${len}\r\n")?;
-                    self.flush()?;
-                    for start in (0..len).step_by(FILLER.len()) {
-                        in_time(self.reader.get_mut().write_all(&FILLER[..FILLER.len().min(len - start)]))?;
-                    }
-                }
+    /// Queues a request in which each word `?` stands for so many bytes of filler.
+    pub(super) fn send(&mut self, request: &str, bytes: usize) {
+        self.open_count += 1;
+        let mut text = format!("*{}\r\n", request.split(' ').count());
+        for word in request.split(' ') {
+            if word == "?" {
+                self.unsent.push(format!("{text}${bytes}\r\n").into_bytes().into());
+                let starts = (0..bytes).step_by(FILLER.len());
+                self.unsent.extend(starts.map(|start| FILLER[..FILLER.len().min(bytes - start)].into()));
+                text = "\r\n".to_owned();
+            } else {
+                text += &format!("${}\r\n{word}\r\n", word.len());
             }
-            self.unsent.extend_from_slice(b"\r\n");
         }
-        Ok(())
+        self.unsent.push(text.into_bytes().into());
     }
 
     pub(super) fn flush(&mut self) -> io::Result<()> {
-        let unsent = std::mem::take(&mut self.unsent);
-        in_time(self.reader.get_mut().write_all(&unsent))
+        let mut writer = BufWriter::new(self.reader.get_ref());
+        for part in self.unsent.drain(..) {
+            in_time(writer.write_all(&part))?;
+        }
+        in_time(writer.flush())
     }
 
-    /// Sends all that is queued, and reads `count` replies.
-    pub(super) fn hear(&mut self, mut count: usize) -> io::Result<Heard> {
+    /// [`Application::say`], and then [`Application::hear`].
+    pub(super) fn ask(&mut self, requests: &str) -> io::Result<Heard> {
+        self.say(requests);
+        self.hear()
+    }
+
+    /// Sends all that is queued, and reads all that it expects.
+    pub(super) fn hear(&mut self) -> io::Result<Heard> {
         self.flush()?;
         let mut heard = Heard::default();
-        while count > 0 {
-            count -= 1;
+        while self.open_count > 0 {
+            self.open_count -= 1;
             let mut line = String::new();
             in_time(self.reader.read_line(&mut line))?;
             let (kind, text) = line.trim_end().split_at_checked(1).ok_or(ErrorKind::UnexpectedEof)?;
             match (kind, text.parse::<usize>()) {
                 ("-", _) => _ = heard.error.get_or_insert(text.to_owned()),
                 (":", Ok(number)) => heard.number = number as i64,
-                ("*", Ok(len)) => count += len,
+                ("*", Ok(len)) => self.open_count += len,
                 ("$", Ok(len)) => {
                     self.skip(len + 2)?;
                     heard.bytes += len;

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use quorate_interop::cgroup::Container;
 use quorate_interop::harness::fault::Fault;
 use quorate_interop::{
-    Hosts, Process, Talk, assert_in_time, await_that, binary, free_port, is_healthy, localhost, memory_of,
+    Hosts, Process, Talk, Traffic, assert_in_time, await_that, binary, free_port, is_healthy, localhost, memory_of,
 };
 use quorate_stdx::report_skip;
 
 use super::application::Application;
-use super::application::Word::{Text, Value};
 use super::loads::Clients;
 use super::story::{Entry, Incident, Load, Scene, Story};
+use crate::production::operator::{count_full_syncs, count_in_logs};
 
 const HOST_BYTES: u64 = 256 << 20;
 const PROXY_BYTES: u64 = 64 << 20;
@@ -37,8 +37,8 @@ pub(super) struct Site {
 }
 
 impl Site {
-    /// `None` if this machine has no cgroups for tests.
-    pub(super) fn start(story: &Story, directives: &str) -> Option<Site> {
+    /// `options` are those of `quorate init`. `None` if this machine has no cgroups for tests.
+    pub(super) fn start(story: &Story, options: &str) -> Option<Site> {
         let hosts = 1..=3 * usize::from(story.shard_count);
         let mut limits = Vec::from_iter(hosts.clone().map(|host| (format!("host{host}"), HOST_BYTES)));
         limits.extend([("proxy".to_owned(), PROXY_BYTES), ("backup".to_owned(), HOST_BYTES)]);
@@ -50,7 +50,9 @@ impl Site {
             containers.insert(name, container.ok()?);
         }
         let addresses = Vec::from_iter(hosts.clone().map(|host| format!("#.{host}")));
-        shop.init(&format!("--no-tls --hosts {}", addresses.join(" ")));
+        // A busy machine must cause no failover, and no request must give up during one.
+        let patience = "--set cluster-node-timeout=6000 --set cluster-quick-failover=no --set plain-wait-limit=30000";
+        shop.init(&format!("--no-tls --hosts {} {patience} {options}", addresses.join(" ")));
         let mut site = Site {
             tools: BTreeMap::new(),
             shop,
@@ -61,9 +63,6 @@ impl Site {
             is_full: story.fill_percent >= 75,
         };
         for host in hosts {
-            // A busy machine must cause no failover, and no request must give up during one.
-            let patience = "cluster-node-timeout 6000\ncluster-quick-failover no\nplain-wait-limit 30000";
-            site.shop.configure(&format!("shop/#.{host}"), &format!("{patience}\n{directives}"));
             site.start_host(host);
         }
         site.await_health();
@@ -111,8 +110,7 @@ impl Site {
         let has_keys =
             |host: &usize| !self.shop.client_at(*host, 6380).ask("READONLY; EXISTS {a}piece").contains("MOVED");
         let mut hosts = Vec::from_iter(self.shop.hosts().into_iter().filter(has_keys));
-        let primaries = self.primaries();
-        hosts.sort_by_key(|host| !primaries.contains(host));
+        hosts.sort_by_cached_key(|host| !self.shop.leads(*host));
         hosts
     }
 
@@ -121,17 +119,16 @@ impl Site {
         for host in self.primaries() {
             let mut node = self.shop.client_at(host, 6380);
             let mut application = Application::connect(self.shop.socket_address(host, 6379), &self.shop.password());
-            application.hear(1).unwrap();
+            application.hear().unwrap();
             let tags = (0..200).map(|tag| format!("{{{tag}}}"));
             let tags = Vec::from_iter(tags.filter(|tag| !node.ask(&format!("EXISTS {tag}")).contains("MOVED")));
             let used = (node.figure("used_memory") - node.figure("mem_not_counted_for_evict")) as usize;
             let page_count = (KEY_BYTES / 100 * percent).saturating_sub(used) / PAGE_BYTES;
             for group in 0..page_count / 40 {
                 for page in 0..40 {
-                    let key = format!("{}{group}:{page}", tags[page % tags.len()]);
-                    application.send(&[Text("SET"), Text(&key), Value(PAGE_BYTES)]).unwrap();
+                    application.send(&format!("SET {}{group}:{page} ?", tags[page % tags.len()]), PAGE_BYTES);
                 }
-                let error = application.hear(40).unwrap().error;
+                let error = application.hear().unwrap().error;
                 assert!(error.as_ref().is_none_or(|error| self.is_full && error.starts_with("OOM")), "{error:?}");
             }
         }
@@ -148,7 +145,7 @@ impl Site {
             };
             let name = format!("{number}.{index}");
             let password = self.shop.password();
-            all.push(Clients { work, address, password, name, is_full: self.is_full, done_count: 0.into() });
+            all.push(Clients { work, address, password, name, is_full: self.is_full, progress: Traffic::default() });
         }
         all
     }
@@ -171,16 +168,16 @@ impl Site {
             await_that("the backup has its copy", || self.shop.read("backup.log").contains("Up to date"));
         }
         let shard = self.shard();
-        let syncs_before = self.full_syncs();
+        let syncs_before = count_full_syncs(&self.shop);
         let loads = self.clients_of(number, scene);
         let connections = Vec::from_iter(loads.iter().map(Clients::connect));
         std::thread::scope(|scope| {
             let mut threads = Vec::new();
-            for (clients, applications) in loads.iter().zip(connections) {
-                threads.push(scope.spawn(move || clients.run(applications)));
+            for (clients, mut applications) in loads.iter().zip(connections) {
+                threads.push(scope.spawn(move || clients.run(&mut applications)));
             }
             if scene.incident != Incident::None {
-                loads[0].await_progress(|| threads[0].is_finished());
+                await_that("a client has its replies", || loads[0].progress.steps() > 0 || threads[0].is_finished());
                 self.cause(scene.incident, &shard);
             }
         });
@@ -201,7 +198,7 @@ impl Site {
         };
         let logged_bytes: usize = scene.loads.iter().map(|load| load.work.logged_bytes()).sum();
         let allowed_syncs = usize::from(logged_bytes > kept_bytes);
-        let syncs = self.full_syncs() - syncs_before;
+        let syncs = count_full_syncs(&self.shop) - syncs_before;
         assert_in_time!(syncs <= allowed_syncs, "scene {number} has caused {syncs} full syncs");
         println!("scene {number} has taken {:.1?}", began_at.elapsed());
     }
@@ -239,16 +236,15 @@ impl Site {
     /// The error of the proxy for a write of this size, if there is one.
     pub(super) fn try_write(&self, bytes: usize) -> Option<String> {
         let mut application = Application::connect(self.proxy_address, &self.shop.password());
-        application.send(&[Text("SET"), Text("value"), Value(bytes)]).unwrap();
-        application.hear(2).unwrap().error
+        application.send("SET value ?", bytes);
+        application.hear().unwrap().error
     }
 
     /// The error of the primary for a reply with so many copies of the value of [`Site::try_write`], if there is one.
     pub(super) fn try_read(&self, count: usize) -> Option<String> {
         let address = self.shop.socket_address(self.primaries()[0], 6379);
         let mut application = Application::connect(address, &self.shop.password());
-        application.say(&format!("MGET{}", " value".repeat(count)));
-        application.hear(2).unwrap().error
+        application.ask(&format!("MGET{}", " value".repeat(count))).unwrap().error
     }
 
     fn require_no_kill(&self) {
@@ -257,17 +253,9 @@ impl Site {
         }
     }
 
-    fn count_in_logs(&self, text: &str) -> usize {
-        self.shop.running().map(|host| host.log().matches(text).count()).sum()
-    }
-
-    /// INFO forgets those of a host that has restarted.
-    fn full_syncs(&self) -> usize {
-        self.count_in_logs("Full resync from")
-    }
-
     pub(super) fn sync_set_changes(&self) -> usize {
-        self.count_in_logs("Writes no longer wait for it") + self.count_in_logs("This server leads its shard")
+        count_in_logs(&self.shop, "Writes no longer wait for it")
+            + count_in_logs(&self.shop, "This server leads its shard")
     }
 }
 
