@@ -2,8 +2,10 @@
 
 use quorate_client::Client;
 use quorate_interop::harness::fault::Fault;
-use quorate_interop::{Hosts, Server, TIMEOUT, Talk, Traffic, await_that, localhost};
+use quorate_interop::{Hosts, Server, Talk, Traffic, await_that};
 use quorate_stdx::Rng;
+
+use crate::client_port::spanning::sum;
 
 /// Causes a message of each kind, and returns them as a subscriber hears them.
 fn publish_all_kinds(client: &mut Client, name: &str) -> Vec<String> {
@@ -236,13 +238,11 @@ fn a_pipeline_with_transactions_gets_the_replies_of_one_server_through_faults() 
 fn a_pipeline_with_transactions_for_several_shards_runs_as_a_few() {
     let nodes = Hosts::cluster(3, 0, &["--cluster-databases", "16"]);
     let proxy = Server::proxy(&nodes.node(0).address().to_string());
-    let of_all = |name| (0..3).map(|node| nodes.figure(node, name)).sum::<u64>();
-    for (seed, address) in [(2, localhost(proxy.port())), (3, nodes.plain_address(1))] {
-        let mut client = Client::connect(address, TIMEOUT).unwrap();
+    for (seed, mut client) in [(2, proxy.connect()), (3, nodes.connect(1))] {
         compare_pipelines(&mut client, seed, |round| round < 30);
-        let before = of_all("plain_spanning_requests");
+        let before = sum(&nodes, "plain_spanning_requests");
         client.ask(&["MULTI; INCR a; EXEC; SELECT 1; INCR b; MULTI; INCR c; EXEC"; 30].join("; "));
-        assert!((1..5).contains(&(of_all("plain_spanning_requests") - before)));
+        assert!((1..5).contains(&(sum(&nodes, "plain_spanning_requests") - before)));
     }
 }
 

@@ -3,17 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use quorate_client::Client;
+use quorate_client::{Client, Reply};
 use quorate_interop::harness::are_possible;
+use quorate_interop::router::{Directory, Discovery, Limits, Router};
 use quorate_interop::{Hosts, Talk as _, Traffic, await_that, pause, setting, shown, skip_unless};
 use quorate_stdx::Rng;
 
 const COUNTERS: usize = 16;
-
-fn try_connect(network: &str, password: &str, host: usize, port: u16, limit: Duration) -> Option<Client> {
-    let mut client = Client::connect(format!("{network}.{host}:{port}").parse().unwrap(), limit).ok()?;
-    (shown(&client.call(&["AUTH", password]).ok()?) == "OK").then_some(client)
-}
 
 /// Whether the client's own host answers this request.
 fn is_local(client: &mut Client, request: &str) -> bool {
@@ -110,13 +106,15 @@ fn play_history(seed: u64) {
     shop.network_threads = "2";
     let mut shop = shop.found(3, "--no-tls");
     let lan = shop.lan();
-    let network = shop.network.clone();
+    let ports = [1, 2, 3].map(|host| shop.socket_address(host, 6379));
     let password = shop.password();
     let shown_counts = [(); COUNTERS].map(|()| AtomicU64::new(0));
     let client = |number: usize, traffic: &Traffic| {
-        let connect = || try_connect(&network, &password, 1 + number % 3, 6379, Duration::from_secs(2));
+        let directory = Directory::new(Discovery::Pinned, vec![ports[number % 3]]);
+        let mut router = Router::with(directory.into(), Limits::of(Duration::from_secs(2)));
+        router.greeting = Some(vec!["AUTH".to_owned(), password.clone()]);
         let dice = Rng::new(seed * 100 + number as u64);
-        lan.within(0, || count_and_read(traffic, connect, dice, number < 3, &shown_counts)).unwrap();
+        lan.within(0, || count_and_read(traffic, router, dice, number < 3, &shown_counts)).unwrap();
     };
     let faults = |traffic: &Traffic| {
         let mut dice = Rng::new(seed);
@@ -146,26 +144,17 @@ fn play_history(seed: u64) {
 }
 
 /// A step is an acknowledged write. A read of an uncommitted count shows when a later reply is smaller.
-fn count_and_read(
-    traffic: &Traffic,
-    connect: impl Fn() -> Option<Client>,
-    mut dice: Rng,
-    writes: bool,
-    shown_counts: &[AtomicU64],
-) {
-    let mut connection = None;
+fn count_and_read(traffic: &Traffic, mut router: Router, mut dice: Rng, writes: bool, shown_counts: &[AtomicU64]) {
     while traffic.goes_on() {
         pause();
-        let Some(mut client) = connection.take().or_else(&connect) else { continue };
         let counter = dice.below(COUNTERS as u64) as usize;
         let floor = shown_counts[counter].load(SeqCst) + u64::from(writes);
         let command = if writes { "INCR" } else { "GET" };
-        let Ok(reply) = client.call(&[command, &format!("count{counter}")]) else { continue };
-        connection = Some(client);
-        let count = match reply {
-            quorate_client::Reply::Error(_) => continue,
-            quorate_client::Reply::Null => 0,
-            reply => shown(&reply).parse().unwrap(),
+        let Ok((_, replies)) = router.send(b"", &[[command, &format!("count{counter}")]]) else { continue };
+        let count = match &replies[0] {
+            Reply::Error(_) => continue,
+            Reply::Null => 0,
+            reply => shown(reply).parse().unwrap(),
         };
         assert!(count >= floor, "{command} of counter {counter} shows {count}, and not at least {floor}");
         shown_counts[counter].fetch_max(count, SeqCst);

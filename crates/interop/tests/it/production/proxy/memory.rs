@@ -2,15 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Hosts, Server, Talk, Wire, assert_contains, await_that, memory_of};
+use quorate_client::Reply;
+use quorate_interop::{Hosts, Talk, assert_contains, await_that, memory_of};
 
 const MAX_MEMORY: u64 = 16 << 20;
-
-fn raw_client(shop: &Hosts, proxy: &Server) -> Wire {
-    let mut wire = proxy.wire();
-    wire.ask(&format!("AUTH {}", shop.password()), "+OK\r\n");
-    wire
-}
 
 #[test]
 fn greedy_clients_are_refused_within_the_limit_and_the_others_get_no_error() {
@@ -32,25 +27,21 @@ fn greedy_clients_are_refused_within_the_limit_and_the_others_get_no_error() {
     assert_contains(&reader.ask(&format!("MGET{}", " page".repeat(12))), &["--max-memory"]);
     check("a huge reply");
 
-    let mut writer = raw_client(&shop, &proxy);
+    let mut writer = proxy.wire();
+    writer.ask(&format!("AUTH {}", shop.password()), "+OK\r\n");
     writer.say("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$50000000");
     assert!(writer.until("\r\n").contains("--max-memory"));
-    let mut queuer = raw_client(&shop, &proxy);
-    queuer.ask("MULTI", "+OK\r\n");
-    let request = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{megabyte}\r\n", megabyte.len());
-    for _ in 0..30 {
-        queuer.send(&request);
-    }
-    queuer.say("EXEC");
-    assert!(queuer.until("errors.\r\n").contains("The transaction is too large for --max-memory"));
+    let mut queuer = proxy.log_in(&shop.password());
+    queuer.order("MULTI");
+    let replies = queuer.ask(&(format!("SET k {megabyte}; ").repeat(30) + "EXEC"));
+    assert_contains(&replies, &["The transaction is too large for --max-memory"]);
     let refusal = proxy.log_in(&shop.password()).ask_words(&["SCRIPT", "LOAD", &megabyte.repeat(3)]);
     assert!(refusal.contains("--max-memory"), "{refusal}");
     check("huge requests");
 
-    let mut subscribers = Vec::from_iter((0..50).map(|_| raw_client(&shop, &proxy)));
+    let mut subscribers = Vec::from_iter((0..50).map(|_| proxy.log_in(&shop.password())));
     for subscriber in &mut subscribers {
-        subscriber.say("SUBSCRIBE news");
-        subscriber.until(":1\r\n");
+        assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news 1]");
     }
     let mut publisher = shop.client_at(1, 6379);
     await_that("most subscribers are closed", || {
@@ -68,19 +59,18 @@ fn a_host_never_holds_the_replies_to_all_clients_of_a_proxy() {
         let proxy = shop.proxy("--wait-limit 30s");
         let page = "x".repeat(reply_len);
         assert_eq!(proxy.log_in(&shop.password()).ask_words(&["SET", "page", &page]), "OK");
-        let mut clients = Vec::from_iter((0..client_count).map(|_| raw_client(&shop, &proxy)));
+        let mut clients = Vec::from_iter((0..client_count).map(|_| proxy.log_in(&shop.password())));
         let host = shop[primary].pid();
         let peak_before = memory_of(host, "VmHWM");
 
         // The proxy then finds all requests at once.
         proxy.signal("-STOP");
         for client in &mut clients {
-            client.say("GET page");
+            client.send("GET page");
         }
         proxy.signal("-CONT");
-        let reply = format!("${}\r\n{page}\r\n", page.len());
         for client in &mut clients {
-            client.expect(&reply);
+            assert!(client.hear() == page);
         }
         let growth = memory_of(host, "VmHWM") - peak_before;
         assert!(growth < 48 << 20, "{client_count} clients: {growth} bytes");
@@ -112,8 +102,8 @@ fn writers_wait_in_their_sockets_while_the_primary_stands_still_and_each_write_r
     let [primary, ..] = shop.roles();
     shop.client_at(primary, 6379).order("CONFIG SET cluster-node-timeout 60000 cluster-quick-failover no");
     let proxy = shop.proxy(&format!("--max-memory {MAX_MEMORY} --wait-limit 30s"));
-    let mut writers = Vec::from_iter((0..WRITERS).map(|_| raw_client(&shop, &proxy)));
-    let request = format!("*3\r\n$5\r\nRPUSH\r\n$4\r\njobs\r\n$100000\r\n{}\r\n", "j".repeat(100_000));
+    let mut writers = Vec::from_iter((0..WRITERS).map(|_| proxy.log_in(&shop.password())));
+    let request = format!("RPUSH jobs {}", "j".repeat(100_000));
     shop[primary].signal("-STOP");
     for writer in &mut writers {
         writer.send(&request);
@@ -122,7 +112,7 @@ fn writers_wait_in_their_sockets_while_the_primary_stands_still_and_each_write_r
     await_that("the proxy has had time to read", || sent_at.elapsed() > Duration::from_secs(1));
     shop[primary].signal("-CONT");
     for writer in &mut writers {
-        assert!(writer.until("\r\n").starts_with(':'));
+        assert!(matches!(writer.receive(), Ok(Reply::Int(_))));
     }
     assert_eq!(proxy.log_in(&shop.password()).ask("LLEN jobs"), WRITERS.to_string());
 }
