@@ -10,23 +10,16 @@ use quorate_stdx::Rng;
 
 use super::operator::parts_of;
 
-/// Publishes right behind each SUBSCRIBE, as redis-py's users do. Returns the number of messages that don't arrive.
-fn greet_rooms(subscriber: &mut Client, publisher: &mut Client) -> usize {
-    let mut missed_count = 0;
+/// Publishes right behind each SUBSCRIBE, as redis-py's users do.
+fn greet_rooms(subscriber: &mut Client, publisher: &mut Client) {
     for room in 0..100 {
         assert_eq!(publisher.ask(&format!("PUBLISH room{room} early")), "0");
         subscriber.send(&format!("SUBSCRIBE room{room}"));
-        let count = publisher.ask(&format!("PUBLISH room{room} joined"));
+        publisher.ask(&format!("PUBLISH room{room} joined"));
         assert_eq!(subscriber.hear(), format!("[subscribe room{room} 1]"));
         assert_eq!(publisher.ask(&format!("PUBLISH room{room} confirmed")), "1");
-        let mut heard = subscriber.hear();
-        if heard == format!("[message room{room} joined]") {
-            heard = subscriber.hear();
-        } else {
-            assert_eq!(count, "0", "PUBLISH has counted a subscriber that doesn't get the message");
-            missed_count += 1;
-        }
-        assert_eq!(heard, format!("[message room{room} confirmed]"));
+        assert_eq!(subscriber.hear(), format!("[message room{room} joined]"));
+        assert_eq!(subscriber.hear(), format!("[message room{room} confirmed]"));
 
         subscriber.send("UNSUBSCRIBE");
         let count = publisher.ask(&format!("PUBLISH room{room} leaving"));
@@ -37,7 +30,6 @@ fn greet_rooms(subscriber: &mut Client, publisher: &mut Client) -> usize {
         }
         assert_eq!(heard, format!("[unsubscribe room{room} 0]"));
     }
-    missed_count
 }
 
 #[test]
@@ -46,9 +38,9 @@ fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
     let [primary, replica, _] = shop.roles();
     let proxy = shop.proxy("");
     let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));
-    assert_eq!(greet_rooms(&mut subscriber, &mut publisher), 0);
+    greet_rooms(&mut subscriber, &mut publisher);
     for host in [primary, replica] {
-        assert_eq!(greet_rooms(&mut shop.client_at(host, 6379), &mut shop.client_at(host, 6379)), 0);
+        greet_rooms(&mut shop.client_at(host, 6379), &mut shop.client_at(host, 6379));
     }
     let mut client = shop.client_at(primary, 6379);
     client.ask("HELLO 3");
@@ -106,7 +98,7 @@ fn without_durable_writes_a_message_follows_the_subscription_of_another_thread()
     // The threads take new connections in turns.
     let [mut subscriber, mut publisher] = [(); 2].map(|()| nodes.connect(1));
     for _ in 0..5 {
-        assert_eq!(greet_rooms(&mut subscriber, &mut publisher), 0);
+        greet_rooms(&mut subscriber, &mut publisher);
     }
 }
 
