@@ -7,10 +7,11 @@ use quorate_stdx::codec::Wire as _;
 
 use crate::client_port::spanning::sum;
 
-/// The keys `b`, `c` and `a` are on the first, the second and the third shard.
+/// The keys `b`, `c` and `a` are on the first, the second and the third shard, and have the value 0.
 fn durable_shards(options: &[&str]) -> (Hosts, Server) {
     let nodes = Hosts::cluster(3, 1, &[&["--sync-replication", "yes"], options].concat());
     let proxy = Server::proxy(&nodes.node(0).address().to_string());
+    await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
     (nodes, proxy)
 }
 
@@ -62,7 +63,7 @@ fn a_read_on_several_shards_shows_one_instant_also_while_a_slot_moves() {
 
 #[test]
 fn a_write_at_another_shard_waits_for_the_commit_of_an_earlier_one_at_its_gateway() {
-    let (nodes, _proxy) = durable_shards(&["--min-sync-replicas", "1"]);
+    let nodes = Hosts::cluster(3, 1, &["--sync-replication", "yes", "--min-sync-replicas", "1"]);
     let [mut writer, mut reader] = [0, 1].map(|node| nodes.connect(node));
     await_that("all shards take writes", || writer.ask("SET b 0; SET c 0") == "OK; OK");
     let end_before = nodes.figure(0, "master_repl_offset");
@@ -83,7 +84,6 @@ const PIPELINE: &str = "INCR a; INCR b; INCR c; INCR {a}2; INCR {b}2; INCR {c}2;
 #[test]
 fn pipelines_with_the_same_keys_need_no_transaction() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
-    await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
     for mut client in clients(&nodes, &proxy) {
         await_that("it reaches all shards", || client.ask("GET a; GET b; GET c") == "0; 0; 0");
     }
@@ -104,7 +104,6 @@ fn pipelines_with_the_same_keys_need_no_transaction() {
 #[test]
 fn a_client_that_has_seen_a_write_of_a_pipeline_sees_the_earlier_ones() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
-    await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
     let readers = [
         (nodes.connect(1), "GET c; GET b; GET a"),
         (nodes.connect(2), "MGET c b a"),
@@ -146,7 +145,6 @@ fn simple_transactions_need_no_coordinator_and_have_one_time() {
 #[test]
 fn transactions_with_and_without_a_coordinator_are_isolated_and_starve_no_request() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
-    await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
     let assert_whole = |reply: String| {
         let values = Vec::from_iter(reply.rsplit('[').next().unwrap().trim_end_matches(']').split(' '));
         assert_eq!(values, [values[0]; 3], "{reply}");
@@ -166,36 +164,34 @@ fn transactions_with_and_without_a_coordinator_are_isolated_and_starve_no_reques
     });
 }
 
-/// Stops a replica so that the third shard can't commit. Returns that replica.
-fn stall_third_shard(nodes: &Hosts, writer: &mut Client) -> usize {
+const THIRD_REPLICA: usize = 5;
+
+/// Stops its replica, so that the third shard can't commit.
+fn stall_third_shard(nodes: &Hosts, writer: &mut Client) {
     await_that("all shards take writes", || writer.ask("MSET a 0 b 0 c 0") == "OK");
     await_that("it reaches all shards", || writer.ask("GET a; GET b; GET c") == "0; 0; 0");
-    let ports = [3, 4, 5].map(|node| nodes.node(node).figure("master_port"));
-    let replica = 3 + ports.iter().position(|port| *port == u64::from(nodes.node(2).port())).unwrap();
     await_that("the earlier shares have ended", || sum(nodes, "txn_open_shares") == 0);
-    nodes.signal(replica, "STOP");
-    replica
+    nodes.signal(THIRD_REPLICA, "STOP");
 }
 
 /// The same, and sends [`PIPELINE`].
-fn prepare_only(nodes: &Hosts, writer: &mut Client) -> usize {
-    let replica = stall_third_shard(nodes, writer);
+fn prepare_only(nodes: &Hosts, writer: &mut Client) {
+    stall_third_shard(nodes, writer);
     writer.send(PIPELINE);
     await_that("all shares are prepared", || (0..3).all(|node| nodes.node(node).figure("txn_open_shares") == 1));
-    replica
 }
 
 #[test]
 fn a_switch_of_the_sites_waits_for_a_prepared_share() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
     let [mut reader, mut writer] = clients(&nodes, &proxy);
-    let replica = prepare_only(&nodes, &mut writer);
+    prepare_only(&nodes, &mut writer);
     let mut link = nodes.node(0).connect();
     let slot_of_b = 3300;
     let slots = Slots::from_iter([slot_of_b]).encode();
     link.push(&[&b"JOURNAL"[..], b"APPLY", &slots, b"OPEN", b"1:0"]);
     link.flush().unwrap();
-    nodes.signal(replica, "CONT");
+    nodes.signal(THIRD_REPLICA, "CONT");
     assert_eq!(link.hear(), "OK");
     assert_eq!(reader.ask("GET a; GET b; GET c"), "1; 1; 1");
 }
@@ -204,10 +200,10 @@ fn a_switch_of_the_sites_waits_for_a_prepared_share() {
 fn reads_go_on_during_a_pause_of_writes_that_has_met_a_prepared_share() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
     let [mut reader, mut writer] = clients(&nodes, &proxy);
-    let replica = prepare_only(&nodes, &mut writer);
+    prepare_only(&nodes, &mut writer);
     let mut operator = nodes.node(0).connect();
     operator.send("CLIENT PAUSE 600000 WRITE");
-    nodes.signal(replica, "CONT");
+    nodes.signal(THIRD_REPLICA, "CONT");
     assert_eq!(operator.hear(), "OK");
     assert_eq!(reader.ask("GET b"), "1");
 }
@@ -218,10 +214,10 @@ fn a_share_that_a_fence_has_stopped_does_not_run_when_the_site_opens_again() {
     let [mut reader, mut writer] = clients(&nodes, &proxy);
     let mut link = nodes.node(0).connect();
     await_that("the link is known", || link.ask("JOURNAL REGISTER west link 1") == "0");
-    let replica = prepare_only(&nodes, &mut writer);
+    prepare_only(&nodes, &mut writer);
     link.must("JOURNAL FENCE west 2");
     link.order("JOURNAL RELEASE");
-    nodes.signal(replica, "CONT");
+    nodes.signal(THIRD_REPLICA, "CONT");
     assert_eq!(reader.ask("GET b"), "0");
 }
 
@@ -229,10 +225,10 @@ fn a_share_that_a_fence_has_stopped_does_not_run_when_the_site_opens_again() {
 fn the_shards_finish_the_pipeline_of_a_dead_proxy() {
     let (nodes, proxy) = durable_shards(&[&CAUSAL[..], &["--enable-debug-command", "yes"]].concat());
     let [mut reader, mut writer] = clients(&nodes, &proxy);
-    let replica = prepare_only(&nodes, &mut writer);
+    prepare_only(&nodes, &mut writer);
     drop(proxy);
     assert_eq!(nodes.node(0).connect().ask("DEBUG RELOAD"), "OK");
-    nodes.signal(replica, "CONT");
+    nodes.signal(THIRD_REPLICA, "CONT");
     await_that("a write shows", || reader.ask("GET {a}3") == "1");
     assert_eq!(reader.ask("GET b; GET c; GET {b}2; GET {c}2"), "1; 1; 1; 1");
     // Owners keep the replies for twice this time.
@@ -250,12 +246,12 @@ fn a_proxy_that_stands_still_loses_no_popped_value() {
             reader.ask(&format!("DEL {list}; RPUSH {list} {job} {job}")).ends_with("; 2")
         });
     }
-    let replica = stall_third_shard(&nodes, &mut writer);
+    stall_third_shard(&nodes, &mut writer);
     let end_before = nodes.figure(2, "master_repl_offset");
     writer.send(&["LPOP {a}l; LPOP {b}l; LPOP {c}l"; 2].join("; "));
     await_that("the last shard has the pops", || nodes.figure(2, "master_repl_offset") > end_before + 100);
     proxy.signal("-STOP");
-    nodes.signal(replica, "CONT");
+    nodes.signal(THIRD_REPLICA, "CONT");
     await_that("they have run", || reader.ask("EXISTS {a}l {b}l {c}l") == "0");
     proxy.signal("-CONT");
     assert!((0..6).all(|_| writer.hear() == job));
@@ -265,12 +261,12 @@ fn a_proxy_that_stands_still_loses_no_popped_value() {
 fn the_shards_finish_the_transaction_of_a_dead_proxy_at_one_time() {
     let (nodes, proxy) = durable_shards(&[&CAUSAL[..], &["--enable-debug-command", "yes"]].concat());
     let [mut reader, mut writer] = clients(&nodes, &proxy);
-    let replica = stall_third_shard(&nodes, &mut writer);
+    stall_third_shard(&nodes, &mut writer);
     let end_before = nodes.figure(2, "master_repl_offset");
     writer.send("MULTI; EXPIRE a 900; EXPIRE b 900; EXPIRE c 900; EXEC");
     await_that("the last share is logged", || nodes.figure(2, "master_repl_offset") > end_before + 100);
     drop(proxy);
-    nodes.signal(replica, "CONT");
+    nodes.signal(THIRD_REPLICA, "CONT");
     assert_eq!(nodes.node(0).connect().ask("DEBUG RELOAD"), "OK");
     let times = ["a", "b", "c"].map(|key| reader.ask(&format!("PEXPIRETIME {key}")));
     assert!(times.iter().all(|time| *time == times[0]), "{times:?}");
@@ -281,14 +277,14 @@ fn the_shards_finish_the_transaction_of_a_dead_proxy_at_one_time() {
 fn a_transaction_that_waits_for_a_slow_shard_keeps_no_key_of_another_one_locked() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
     let [mut reader, mut writer] = clients(&nodes, &proxy);
-    let replica = stall_third_shard(&nodes, &mut writer);
+    stall_third_shard(&nodes, &mut writer);
     nodes.signal(2, "STOP");
     let end_before = nodes.figure(0, "master_repl_offset");
     writer.send("MSET b 1 a 1");
     await_that("the other shard has logged its share", || nodes.figure(0, "master_repl_offset") > end_before + 100);
     assert_eq!(reader.ask("GET b"), "0");
     nodes.signal(2, "CONT");
-    nodes.signal(replica, "CONT");
+    nodes.signal(THIRD_REPLICA, "CONT");
     let expected = if writer.hear() == "OK" { "[1 1]" } else { "[0 0]" };
     assert_eq!(reader.ask("MGET a b"), expected);
 }
@@ -309,7 +305,6 @@ fn one_selector_must_allow_all_keys_of_a_command_on_several_shards() {
 #[test]
 fn pipelines_starve_neither_a_script_on_their_keys_nor_a_move_of_their_slot() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
-    await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
     let write = |writer: &mut Client| drop(writer.ask(PIPELINE));
     Traffic::repeating((0..3).flat_map(|_| clients(&nodes, &proxy)), write, |traffic| {
         let script = "return{redis.call('INCRBY','c',0),redis.call('INCRBY','b',0),redis.call('INCRBY','a',0)}";
