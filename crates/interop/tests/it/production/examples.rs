@@ -14,8 +14,7 @@ use quorate_interop::examples::{ALL, Example, await_steps, build, take_findings}
 use quorate_interop::harness::are_possible;
 use quorate_interop::harness::fault::{Fault, between};
 use quorate_interop::{
-    Hosts, Talk, assert_in_time, connect, is_redis_installed, items, localhost, setting, shown, skip_unless, tests,
-    try_ask,
+    Hosts, Talk, assert_in_time, is_redis_installed, localhost, setting, skip_unless, tests, try_ask,
 };
 use quorate_stdx::Rng;
 
@@ -158,25 +157,20 @@ fn addresses(first_port: u16, count: usize) -> Vec<String> {
     (first_port..).take(count).map(|port| localhost(port).to_string()).collect()
 }
 
-#[test]
-fn the_examples_outlast_a_failover_under_sentinels() {
+/// The clients know `count` ports, which begin `offset` above that of the first server.
+fn outlast_in_a_trial(strategy: &str, directives: &str, offset: u16, count: usize) {
     let Some(mut programs) = chosen().and_then(Programs::build) else { return };
-    // Spring Session switches the events on only at the primary that it finds at its start.
-    let local = up("sentinel", "-- --notify-keyspace-events Egx");
-    let sentinel = local.first_port() + 1000;
-    let primary = shown(&items(&connect(sentinel).reply("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"))[1]);
-    let examples = programs.start("sentinel", &addresses(sentinel, 3), None);
+    let local = up(strategy, directives);
+    let is_primary = |port: &u16| try_ask(localhost(*port), "INFO replication").contains("role:master");
+    let primary = (local.first_port()..).take(6).find(is_primary).unwrap();
+    let examples = programs.start(strategy, &addresses(local.first_port() + offset, count), None);
     outlast(examples, || drop(local.must(&format!("chaos kill {primary}"))));
 }
 
-#[test]
-fn the_examples_outlast_a_failover_in_a_cluster() {
-    let Some(mut programs) = chosen().and_then(Programs::build) else { return };
-    let local = up("cluster", "");
-    let is_primary = |port: &u16| try_ask(localhost(*port), "INFO replication").contains("role:master");
-    let primary = (local.first_port()..).take(6).find(is_primary).unwrap();
-    let examples = programs.start("cluster", &addresses(local.first_port(), 6), None);
-    outlast(examples, || drop(local.must(&format!("chaos kill {primary}"))));
+tests! {
+    // Spring Session switches the events on only at the primary that it finds at its start.
+    the_examples_outlast_a_failover_under_sentinels => outlast_in_a_trial("sentinel", "-- --notify-keyspace-events Egx", 1000, 3);
+    the_examples_outlast_a_failover_in_a_cluster => outlast_in_a_trial("cluster", "", 0, 6);
 }
 
 #[test]

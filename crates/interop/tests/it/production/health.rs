@@ -241,23 +241,17 @@ fn a_command_refuses_a_target_that_it_would_misread() {
 
 const PAGE_LIMIT: Duration = Duration::from_secs(60);
 
-/// The name of each outage, and an alert that a living host raises.
-const OUTAGES: [(&str, &str); 4] = [
-    ("full", "RedisTakesNoWrites"),
-    ("paused", "RedisTakesNoWrites"),
-    ("without-replicas", "RedisTakesNoWrites"),
-    ("without-primary", "RedisClusterDown"),
-];
+/// Gets the primary, and then its replicas.
+type Cause = fn(&mut Hosts, [usize; 3]);
 
-fn cause(shop: &mut Hosts, outage: &str) {
-    let [primary, first, second] = shop.roles();
-    match outage {
-        "full" => shop.client_at(primary, 6379).order("CONFIG SET maxmemory 1"),
-        "paused" => shop.client_at(primary, 6380).order("CLIENT PAUSE 1000000 WRITE"),
-        "without-replicas" => shop.kill_together(&[first, second]),
-        _ => shop.kill_together(&[primary, first]),
-    }
-}
+const NO_WRITES: &str = "RedisTakesNoWrites";
+/// The name of each outage, an alert that a living host raises, and the cause.
+const OUTAGES: [(&str, &str, Cause); 4] = [
+    ("full", NO_WRITES, |shop, [primary, ..]| shop.client_at(primary, 6379).order("CONFIG SET maxmemory 1")),
+    ("paused", NO_WRITES, |shop, [primary, ..]| shop.client_at(primary, 6380).order("CLIENT PAUSE 1000000 WRITE")),
+    ("without-replicas", NO_WRITES, |shop, [_, first, second]| shop.kill_together(&[first, second])),
+    ("without-primary", "RedisClusterDown", |shop, [primary, first, _]| shop.kill_together(&[primary, first])),
+];
 
 fn hosts(shop: &Hosts) -> Vec<String> {
     Vec::from_iter((1..=3).map(|host| format!("{}.{host}:9121", shop.network)))
@@ -270,14 +264,14 @@ fn prometheus_pages_within_a_minute_for_each_outage_and_for_no_healthy_store() {
     let mut shops: [Hosts; 4] = std::array::from_fn(|_| Hosts::unencrypted());
     let [served, cut_off] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     let _proxies = [healthy.proxy(&format!("--metrics {served}")), shops[3].proxy(&format!("--metrics {cut_off}"))];
-    let mut jobs = Vec::from_iter(OUTAGES.iter().zip(&shops).map(|((job, _), shop)| (job.to_string(), hosts(shop))));
+    let mut jobs = Vec::from_iter(OUTAGES.iter().zip(&shops).map(|((job, ..), shop)| (job.to_string(), hosts(shop))));
     jobs.push(("healthy".to_owned(), [hosts(&healthy), vec![served]].concat()));
     jobs.push(("proxy".to_owned(), vec![cut_off]));
     let prometheus = Prometheus::watch(&jobs);
 
     let mut awaited = BTreeMap::new();
-    for ((outage, alert), shop) in OUTAGES.into_iter().zip(&mut shops) {
-        cause(shop, outage);
+    for ((outage, alert, cause), shop) in OUTAGES.into_iter().zip(&mut shops) {
+        cause(shop, shop.roles());
         awaited.insert(outage, (alert, Instant::now()));
         await_that("status says down", || shop.tool("status shop").code == Some(2));
     }
