@@ -40,6 +40,7 @@ enum Scenario {
     Maintenance,
     CrashingVoters,
     CrashBesideForeign,
+    EqualHalves,
 }
 
 impl Scenario {
@@ -59,6 +60,7 @@ impl Scenario {
             Scenario::TwoUnseenRestarts => deployment.restart_twice_unseen(),
             Scenario::Maintenance => deployment.restart_beside_stale_replicas(),
             Scenario::CrashBesideForeign => deployment.fail_beside_foreign(),
+            Scenario::EqualHalves => deployment.fail_between_halves(),
             Scenario::CrashingVoters => deployment.play_crashing_voters(),
             Scenario::Cycle => deployment.follow_in_cycle(),
             Scenario::LostDataBesideStray => deployment.lose_data_beside_stray(),
@@ -327,6 +329,11 @@ fn a_failover_right_after_the_start_takes_no_longer_than_a_later_one() {
 #[test]
 fn slow_disks_split_an_election_only_once() {
     assert_all_pass(seeds(10), |seed, is_traced| Scenario::SlowDisks.play(seed, None, is_traced));
+}
+
+#[test]
+fn half_of_the_sentinels_promotes_no_replica() {
+    assert_all_pass(seeds(8), |seed, is_traced| Scenario::EqualHalves.play(seed, None, is_traced));
 }
 
 #[test]

@@ -100,6 +100,25 @@ impl Deployment {
         Err(format!("the primary is not replaced within {} ms", limit / MS))
     }
 
+    /// The primary fails while the network splits an even number of Sentinels. Each half has a replica and the quorum.
+    pub(super) fn fail_between_halves(&mut self) -> Result<(), String> {
+        let half = self.pick(&[1, 2]);
+        self.sentinels = 2 * half;
+        self.watch.quorum = 1 + self.draw(half) as u32;
+        self.found(4)?;
+        self.start_sentinels();
+        self.pass(4 * SECOND)?;
+        let mut side = vec![1];
+        side.extend(self.sentinel_hosts().take(half));
+        self.isolate(&side);
+        self.strike();
+        self.pass(10 * SECOND)?;
+        if let Some((host, _)) = self.primaries().find(|(host, _)| *host != 0) {
+            return Err(format!("{half} of {} Sentinels have promoted host {host}", self.sentinels));
+        }
+        self.recover()
+    }
+
     /// Plays the crash of a primary just after the disks of all Sentinels have become slow.
     pub(super) fn fail_with_slow_disks(&mut self) -> Result<(), String> {
         self.found(0)?;
