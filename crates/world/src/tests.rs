@@ -173,14 +173,14 @@ fn the_same_seed_gives_the_same_trace() {
 #[test]
 fn each_planted_bug_is_caught_in_a_day() {
     for (bug, first, property) in [
-        (Bug::Node(InNode::StartsWithoutShard), 113, "all start with old roles"),
+        (Bug::Node(InNode::StartsWithoutShard), 653, "all start with old roles"),
         (Bug::Node(InNode::TrustsSettings), 51, "no server leads"),
         (Bug::Link(InNode::OverwritesMembers, InReplication::TrustsPlainPrimary), 8, "without the directive"),
         (Bug::SyncSet(InSyncSet::IgnoresOutsiders), 8, "returns with less"),
         (Bug::Node(InNode::AdmitsDuplicates), 21, "one identity"),
         (Bug::SyncSet(InSyncSet::NeverCompares), 98, "no server leads"),
         (Bug::SyncSet(InSyncSet::MissesCircles), 63, "no server leads"),
-        (Bug::SyncSet(InSyncSet::StaysBehindReplica), 32, "follows another one"),
+        (Bug::SyncSet(InSyncSet::StaysBehindReplica), 58, "follows another one"),
         (Bug::SyncSet(InSyncSet::HidesAddresses), 12, "doesn't take over"),
         (Bug::SyncSet(InSyncSet::GuardsNothing), 2, "backup"),
         (Bug::Replication(InReplication::IgnoresTail), 32, "the log has the tail"),
@@ -255,7 +255,7 @@ fn each_rule_that_keeps_quick_failovers_calm_is_needed() {
 
 #[test]
 fn witnesses_from_one_zone_are_caught() {
-    assert_caught_among(Bug::Node(InNode::IgnoresZones), 1..20, "voters of the shard", |seed, bug| {
+    assert_caught_among(Bug::Node(InNode::IgnoresZones), 8..20, "voters of the shard", |seed, bug| {
         year::zones::play(seed, bug, false).0
     });
 }

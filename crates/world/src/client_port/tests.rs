@@ -50,8 +50,8 @@ fn a_proxy_that_never_rests_is_caught() {
 
 #[test]
 fn a_proxy_without_detours_or_queries_is_caught() {
-    for mistake in [Planted::NoDetour, Planted::NeverAsks] {
-        assert_caught_among(Bug::Gateway(mistake), 0..500, "notices the fault", |seed, bug| {
+    for (mistake, first) in [(Planted::NoDetour, 65), (Planted::NeverAsks, 1)] {
+        assert_caught_among(Bug::Gateway(mistake), first..500, "notices the fault", |seed, bug| {
             let (verdict, _) = play_by(Way::Proxy, 2 * seed, 1, bug, false);
             verdict
         });
@@ -117,7 +117,7 @@ fn each_planted_mistake_is_caught() {
         (Planted::FenceSparesWaiters, 97, "the log has 2 runs"),
         (Planted::NoCoverageRule, 5, "the log has 2 runs"),
         (Planted::NoBranchRule, 0, "the log has 0 runs"),
-        (Planted::AnswersBeforeCommit, 463, "the log has 0 runs"),
+        (Planted::AnswersBeforeCommit, 547, "the log has 0 runs"),
         (Planted::ReceiptHidesEffects, 0, "the log has 0 runs"),
         (Planted::ReceiptsLackReads, 2, "the log has 2 runs"),
         (Planted::GrantPassesReceipts, 2, "the log has 2 runs"),

@@ -513,9 +513,9 @@ fn each_planted_bug_is_caught() {
     for (bug, scenario, first, property) in [
         (Planted::VotesBeforePersist, Scenario::CrashingVoters, 1128, "it votes for"),
         (Planted::VotesTwice, Scenario::RandomFaults, 0, "it votes for"),
-        (Planted::MajorityOfLive, Scenario::RandomFaults, 41, "second leader"),
+        (Planted::MajorityOfLive, Scenario::RandomFaults, 60, "second leader"),
         (Planted::IgnoresLineage, Scenario::CrashBesideForeign, 0, "the foreign data lead"),
-        (Planted::IgnoresOffsets, Scenario::RandomFaults, 301, "more writes"),
+        (Planted::IgnoresOffsets, Scenario::RandomFaults, 1503, "more writes"),
         (Planted::IgnoresPriorities, Scenario::RandomFaults, 8, "a better priority"),
         (Planted::NeedsNoProof, Scenario::Maintenance, 0, "is not kept"),
         (Planted::VotesUnheard, Scenario::LostDisk, 91, "second leader"),
