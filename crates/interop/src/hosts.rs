@@ -10,7 +10,7 @@
 //! | a cluster that forms by itself | [`Hosts::joined`] | `hosts/joining.rs` |
 //! | a store of `quorate init` | [`Hosts::store`], or [`Hosts::init`] | `hosts/store.rs` |
 //! | a trial of `quorate up` | [`Hosts::up`] | `hosts/trial.rs` |
-//! | any of these, with a namespace, a disk and a clock for each host | `Deployment::start` | `harness/deployment.rs` |
+//! | a topology with a namespace, a disk and a clock for each host | `Deployment::start` | `harness/deployment.rs` |
 
 mod agreement;
 pub mod cluster;
