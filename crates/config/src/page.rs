@@ -111,6 +111,7 @@ fn meaning(spec: &Spec) -> String {
         Meaning::Live => {
             let restart = if spec.is_immutable() { " *Needs a restart.*" } else { "" };
             let proxies = if spec.applies_at_proxies() { " *Proxies follow it.*" } else { "" };
+            let one_node = if spec.is_about_one_node() { " *For one node.*" } else { "" };
             let protected = match spec.flags.has(Flags::PROTECTED) {
                 true => " *CONFIG SET needs `enable-protected-configs`.*",
                 false => "",
@@ -120,7 +121,7 @@ fn meaning(spec: &Spec) -> String {
                 Origin::Later => " *Not in Redis 7.2.*",
                 Origin::Redis => "",
             };
-            [&spec.summary(), restart, proxies, protected, origin].concat()
+            [&spec.summary(), restart, proxies, one_node, protected, origin].concat()
         }
     }
 }

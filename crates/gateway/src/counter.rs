@@ -53,3 +53,17 @@ counters! {
     /// Subscribers closed because they may have missed a message.
     ClosedSubscribers = "plain_closed_subscribers",
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_has_a_row_for_each_counter() {
+        let page = include_str!("../../../docs/plain-port.md");
+        for counter in Counter::ALL {
+            let name = format!("`{}`", counter.info_field());
+            assert!(page.lines().any(|line| line.starts_with('|') && line.contains(&name)), "add {name} to its table");
+        }
+    }
+}
