@@ -124,7 +124,7 @@ fn tool_for_lost_nodes(report: &str) -> Option<String> {
     let printed = |condition: &str, verb: &str, argument_count: usize| {
         let marker = format!("{condition}, run quorate cluster {verb} ");
         let words = Vec::from_iter(report.lines().find_map(|line| after(line, &marker))?.split(' '));
-        Some(format!("cluster {verb} --yes {}", words.rchunks(argument_count).next()?.join(" ")))
+        Some(format!("cluster {verb} {}", words.rchunks(argument_count).next()?.join(" ")))
     };
     printed("lost for good", "recover", 1)
         .or_else(|| printed("no replica takes over", "recover", 1))

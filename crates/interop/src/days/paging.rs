@@ -115,7 +115,7 @@ impl Site {
         Ok(())
     }
 
-    fn status_code(&mut self) -> Done<Option<i32>> {
+    pub(super) fn status_code(&mut self) -> Done<Option<i32>> {
         let entries = self.deployment.endpoints(&self.deployment.servers());
         Ok(self.run_tool(&format!("status {entries}"))?.0)
     }

@@ -64,9 +64,7 @@ impl Site {
                 Err(_) if self.has_accident => return Ok(()),
                 primary => self.deployment.tell_clients(primary?),
             }
-            for server in self.deployment.servers() {
-                self.order(server, "CONFIG REWRITE")?;
-            }
+            self.order_each(&self.deployment.servers(), "CONFIG REWRITE")?;
         }
         Ok(())
     }
@@ -126,12 +124,9 @@ impl Site {
             return Ok(());
         }
         self.await_links()?;
-        let primaries: Vec<usize> =
-            self.deployment.primaries().into_iter().filter(|host| self.is_upgrading(*host)).collect();
-        for host in primaries {
-            self.order(host, "CLIENT PAUSE 300 WRITE")?;
-        }
-        Ok(())
+        let mut primaries = self.deployment.primaries();
+        primaries.retain(|host| self.is_upgrading(*host));
+        self.order_each(&primaries, "CLIENT PAUSE 300 WRITE")
     }
 
     fn heal_without_sync_set(&mut self) -> Done<Shards> {
@@ -223,21 +218,16 @@ impl Site {
     pub(super) fn change_password(&mut self) -> Done {
         let new = format!("{}-again", self.password);
         if self.model.topology.has_profile() {
-            return self.change_shared_password(new);
+            // passwords.md: the requests of `quorate password`. No file is edited, so each later start relies on the shared settings.
+            self.order_all(&format!("ACL SETUSER default resetpass >{} >{new}", self.password))?;
+            self.move_clients_to(&new)?;
+            return self.order_all(&format!("CONFIG SET requirepass {new}"));
         }
         let (sentinels, servers) = self.sentinels_and_others();
-        for host in &servers {
-            self.order(*host, &format!("ACL SETUSER default >{new}"))?;
-        }
-        for host in &servers {
-            self.order(*host, &format!("CONFIG SET masterauth {new}"))?;
-        }
-        for host in &sentinels {
-            self.order(*host, &format!("SENTINEL SET {NAME} auth-pass {new}"))?;
-        }
-        self.password.clone_from(&new);
-        self.tell_login();
-        self.await_clients()?;
+        self.order_each(&servers, &format!("ACL SETUSER default >{new}"))?;
+        self.order_each(&servers, &format!("CONFIG SET masterauth {new}"))?;
+        self.order_each(&sentinels, &format!("SENTINEL SET {NAME} auth-pass {new}"))?;
+        self.move_clients_to(&new)?;
         for host in servers {
             self.order(host, &format!("CONFIG SET requirepass {new}"))?;
             self.order(host, "CONFIG REWRITE")?;
@@ -245,13 +235,10 @@ impl Site {
         Ok(())
     }
 
-    /// passwords.md: the requests of `quorate password`. No file is edited, so each later start relies on the shared settings.
-    fn change_shared_password(&mut self, new: String) -> Done {
-        self.order_all(&format!("ACL SETUSER default resetpass >{} >{new}", self.password))?;
-        self.password.clone_from(&new);
+    fn move_clients_to(&mut self, password: &str) -> Done {
+        self.password = password.to_owned();
         self.tell_login();
-        self.await_clients()?;
-        self.order_all(&format!("CONFIG SET requirepass {new}"))
+        self.await_clients()
     }
 
     /// Sends a request to a client port.
@@ -273,10 +260,7 @@ impl Site {
     pub(super) fn reload_certificate(&mut self) -> Done {
         let line = format!("CONFIG SET tls-cert-file {} tls-key-file {}", self.path("node.crt"), self.path("node.key"));
         let (_, others) = self.sentinels_and_others();
-        for host in others {
-            self.order(host, &line)?;
-        }
-        Ok(())
+        self.order_each(&others, &line)
     }
 
     /// durable.md: restarts the replicas, hands over, and restarts the old primary.

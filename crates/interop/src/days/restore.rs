@@ -5,7 +5,7 @@ use std::fs;
 use super::day::Setting;
 use super::directives::ADMIN;
 use super::site::{Done, Site};
-use crate::harness::deployment::{Program, Role, SERVER_PORT};
+use crate::harness::deployment::{Role, SERVER_PORT};
 
 impl Site {
     pub(super) fn restore(&mut self) -> Done {
@@ -28,9 +28,7 @@ impl Site {
         self.await_persistence(primary)?;
         self.shell(&["cp", &snapshot, &copy])?;
         self.order(primary, "FLUSHALL")?;
-        for host in self.deployment.servers() {
-            self.order(host, "CONFIG REWRITE")?;
-        }
+        self.order_each(&self.deployment.servers(), "CONFIG REWRITE")?;
         let sentinels = self.deployment.sentinels();
         for hosts in [&sentinels[..], &replicas, &[primary]] {
             self.stop(hosts)?;
@@ -57,9 +55,7 @@ impl Site {
         let entry = self.entry(usize::MAX);
         self.tool(&format!("cluster backup {entry} {backup}"))?;
         let hosts = self.deployment.all();
-        for host in &hosts {
-            self.deployment.kill(*host);
-        }
+        self.deployment.kill_together(&hosts);
         for host in &hosts {
             self.deployment.remove_files(*host, |_| true);
             self.configure(*host, *host);
@@ -72,7 +68,6 @@ impl Site {
         files.sort();
         for (index, file) in files.iter().enumerate() {
             let host = self.provide(Role::Separate, 0)?;
-            self.deployment.nodes.insert(host, (Role::Separate, Program::Quorate(self.builds.server.clone())));
             // The names of the snapshots contain node IDs, which differ in each run.
             let snapshot = self.deployment.data(host).join("dump.rdb");
             self.note(format!("cp \"$(ls {backup}/*.rdb | sed -n {}p)\" {}", index + 1, snapshot.display()));

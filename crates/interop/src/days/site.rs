@@ -269,12 +269,9 @@ impl Site {
 
     /// Replaces a directive in a configuration file.
     pub(super) fn edit(&self, host: usize, name: &str, value: &str) -> Done {
-        let file = self.deployment.file(host);
-        self.note(format!("sed -i '/^{name} /d' {0}; echo '{name} {value}' >> {0}", file.display()));
-        let text = fs::read_to_string(&file).map_err(|error| error.to_string())?;
-        let others = text.lines().filter(|line| !line.starts_with(&format!("{name} ")));
-        let text: String = others.chain([&*format!("{name} {value}")]).map(|line| format!("{line}\n")).collect();
-        Ok(fs::write(file, text).map_err(|error| error.to_string())?)
+        let file = self.deployment.file(host).display().to_string();
+        // `d` skips the later commands, so `a` comes first.
+        self.shell(&["sed", "-i", "-e", &format!("$a {name} {value}"), "-e", &format!("/^{name} /d"), &file])
     }
 
     /// Starts processes at once, and waits until each has loaded its data.
@@ -296,12 +293,9 @@ impl Site {
         {
             self.end_interruption();
             // A process that has just started may not handle the signal yet.
-            self.wait("a process answers", |site| {
-                for host in hosts {
-                    site.deployment.say(*host, "ROLE")?;
-                }
-                Ok(())
-            })?;
+            for host in hosts {
+                self.wait("a process answers", |site| site.deployment.say(*host, "ROLE"))?;
+            }
         }
         // The operator does not start a process twice, so no accident hits one that it stops.
         self.interruption.take_if(|accident| hosts.contains(&accident.host));
@@ -406,6 +400,13 @@ impl Site {
         self.repeat_after_accident(|site| Ok(site.deployment.order(host, line)?))
     }
 
+    pub(super) fn order_each(&mut self, hosts: &[usize], line: &str) -> Done {
+        for host in hosts {
+            self.order(*host, line)?;
+        }
+        Ok(())
+    }
+
     /// Runs a tool that must succeed, such as `handover HOST:PORT`.
     pub(super) fn tool(&mut self, line: &str) -> Done {
         self.repeat_after_accident(|site| {
@@ -424,19 +425,12 @@ impl Site {
     }
 
     fn tool_words(&self, line: &str) -> Vec<String> {
-        let (tool, rest) = match line.strip_prefix("set-aside replay ") {
-            Some(rest) => ("set-aside replay", rest),
-            None if line.starts_with("backup restore ") => {
-                return words(format!("{line}{}", self.access(ADMIN)));
-            }
-            // The other actions on files and links connect to no server.
-            None if ["set-aside ", "backup ", "link "].iter().any(|tool| line.starts_with(tool)) => {
-                return words(line);
-            }
-            None => line.split_once(' ').unwrap_or((line, "")),
-        };
-        let yes = if tool == "cluster" { " --yes" } else { "" };
-        words(format!("{tool}{yes}{} {rest}", self.access(ADMIN)))
+        let needs_no_server = ["set-aside remove ", "backup list ", "backup check ", "link "];
+        if needs_no_server.iter().any(|tool| line.starts_with(tool)) {
+            return words(line);
+        }
+        let yes = if line.starts_with("cluster ") { " --yes" } else { "" };
+        words(format!("{line}{yes}{}", self.access(ADMIN)))
     }
 
     /// The shell command that runs a tool.

@@ -17,9 +17,8 @@ impl Site {
     pub(super) fn judge_survival(&mut self, step: Step) -> Done<bool> {
         self.outlast_interruption()?;
         let hosts = self.deployment.all();
-        let entries = self.deployment.endpoints(&hosts);
         let begun = Instant::now();
-        while self.run_tool(&format!("status {entries}"))?.0 != Some(0) {
+        while self.status_code()? != Some(0) {
             if begun.elapsed() > SURVIVAL_MAX {
                 return Ok(false);
             }
