@@ -35,11 +35,6 @@ impl Site {
         self.interruption = Some(Interruption { host, fault, begins, ends: None });
     }
 
-    fn wait_out(&mut self, time: Duration) -> Done {
-        self.note(format!("sleep {}", time.as_secs_f32()));
-        self.sleep(time)
-    }
-
     /// Causes a fault that needs no operator, and undoes it after a moment or after the time of a failover.
     pub(super) fn disturb(&mut self, step: Step) -> Done {
         let host = self.target(step, step.action == Action::FullDisk)?;
@@ -52,7 +47,7 @@ impl Site {
             }
         };
         self.deployment.cause(&fault);
-        self.wait_out(if step.is_quick() { 2 * MOMENT } else { 2 * NODE_TIMEOUT })?;
+        self.hold(if step.is_quick() { 2 * MOMENT } else { 2 * NODE_TIMEOUT })?;
         self.deployment.mend();
         // persistence.md: after repeated failures, the next automatic rewrite comes only after a minute or more.
         let has_failed = self.deployment.info(host, "INFO persistence").get("aof_last_bgrewrite_status") == Some("err");
@@ -70,7 +65,7 @@ impl Site {
         let hosts = if step.is_quick() { vec![server] } else { self.deployment.all() };
         self.deployment.cause_all(hosts.into_iter().map(|host| Fault::SlowDisk(host, SLOW_SYNC)));
         self.wait("a server begins a snapshot", |site| site.deployment.order(server, "BGSAVE"))?;
-        self.wait_out(NODE_TIMEOUT)?;
+        self.hold(NODE_TIMEOUT)?;
         // On a slow disk, automatic rewrites may follow each other without a pause.
         self.await_none_of(server, &["rdb_bgsave_in_progress"])?;
         self.deployment.mend();
@@ -86,12 +81,11 @@ impl Site {
         let host = self.target(step, false)?;
         let replicas = self.heal()?.remove(&host);
         self.deployment.cause(&Fault::HungDisk(host));
-        self.wait_out(NODE_TIMEOUT)?;
+        self.hold(NODE_TIMEOUT)?;
         // Such a primary can't answer writes.
         if let Some(replicas) = replicas.filter(|_| self.model.has(Setting::Always)) {
             let flaw = format!("the disk of the primary on host {host} hangs");
-            let violation = self.await_status(Truth::Broken(&flaw), &self.entry(host))?;
-            self.violations.extend(violation);
+            self.demand_status(Truth::Broken(&flaw), &self.entry(host))?;
             if self.model.topology.discovery() != Discovery::Configured {
                 self.await_successor(&replicas)?;
             }
@@ -111,7 +105,7 @@ impl Site {
                 client.flush().and_then(|()| client.receive_within(MOMENT))
             });
         }
-        self.wait_out(LIMITS.reply + NODE_TIMEOUT / 2)?;
+        self.hold(LIMITS.reply + NODE_TIMEOUT / 2)?;
         self.deployment.mend();
         Ok(())
     }
@@ -127,11 +121,10 @@ impl Site {
         if boots {
             self.start(&[host])?;
         }
-        self.wait_out(2 * NODE_TIMEOUT)?;
+        self.hold(2 * NODE_TIMEOUT)?;
         if self.deployment.role(host) == Role::Server {
             let flaw = format!("the clock of host {host} is wrong");
-            let violation = self.await_status(Truth::Broken(&flaw), &self.entry(host))?;
-            self.violations.extend(violation);
+            self.demand_status(Truth::Broken(&flaw), &self.entry(host))?;
         }
         self.deployment.set_clock(host, 0);
         Ok(())
@@ -147,13 +140,13 @@ impl Site {
         let fault = if step.action == Action::Pause { Fault::Pause(host) } else { Fault::Kill(host) };
         self.deployment.cause(&fault);
         if step.is_quick() && matches!(step.action, Action::Kill | Action::Pause) {
-            self.wait_out(if step.action == Action::Pause { MOMENT } else { Duration::ZERO })?;
+            self.hold(if step.action == Action::Pause { MOMENT } else { Duration::ZERO })?;
             self.deployment.mend();
             return Ok(());
         }
         match &replicas {
             Some(replicas) => primary = self.await_successor(replicas)?,
-            None => self.wait_out(NODE_TIMEOUT / 2)?,
+            None => self.hold(NODE_TIMEOUT / 2)?,
         }
         let is_by_hand = self.model.topology.discovery() == Discovery::Configured && replicas.is_some();
         if step.action == Action::Pause {
@@ -168,8 +161,7 @@ impl Site {
             let only =
                 if self.deployment.sentinels() == [host] { self.deployment.endpoint(host) } else { String::new() };
             let entries = format!("{} {only}", self.entry(host));
-            let violation = self.await_status(Truth::Lacks([&address, &name]), entries.trim_end())?;
-            self.violations.extend(violation);
+            self.demand_status(Truth::Lacks([&address, &name]), entries.trim_end())?;
         }
         // The operator who has promoted a replica also changes the file of the old primary.
         if is_by_hand {
@@ -213,7 +205,7 @@ impl Site {
     /// Waits until one of the replicas leads, and returns it. Without a coordinator, the operator promotes it.
     fn await_successor(&mut self, replicas: &[usize]) -> Done<usize> {
         if self.model.topology.discovery() == Discovery::Configured {
-            self.wait_out(MOMENT)?;
+            self.hold(MOMENT)?;
             return self.promote(replicas);
         }
         self.note("sleep 6");

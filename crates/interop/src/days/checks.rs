@@ -117,14 +117,11 @@ impl Site {
         let healed = self.heal();
         self.note(format!("retry {}", self.tool_line(&format!("status {entry}"))));
         healed?;
-        if let Some(violation) = self.await_status(Truth::Healthy, &entry)? {
+        if self.await_status(Truth::Healthy, &entry)?.is_some() {
             // The report is wrong only if the deployment really works.
             self.heal()?;
             self.wait("the deployment takes writes", Site::probe)?;
-            let is_still_wrong = self.await_status(Truth::Healthy, &entry)?.is_some();
-            if is_still_wrong {
-                self.violations.push(violation);
-            }
+            self.demand_status(Truth::Healthy, &entry)?;
         }
         self.heal()
     }
@@ -135,8 +132,14 @@ impl Site {
         self.query(&TAGS.iter().map(write).collect::<Vec<_>>()).map(drop)
     }
 
-    /// Waits until `quorate status` tells the truth. Returns the violation if it never does.
-    pub(super) fn await_status(&mut self, truth: Truth<'_>, entry: &str) -> Done<Option<Violation>> {
+    /// Notes a violation unless `quorate status` tells the truth soon.
+    pub(super) fn demand_status(&mut self, truth: Truth<'_>, entry: &str) -> Done {
+        let violation = self.await_status(truth, entry)?;
+        self.violations.extend(violation);
+        Ok(())
+    }
+
+    fn await_status(&mut self, truth: Truth<'_>, entry: &str) -> Done<Option<Violation>> {
         // One wrong report is enough, and each further one would cost the whole time limit.
         let is_known = self.violations.iter().any(|it| it.oracle == Oracle::Status);
         let deadline = Instant::now() + CATCH_UP_MAX;

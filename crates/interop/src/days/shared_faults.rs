@@ -98,8 +98,8 @@ impl Site {
         Ok(())
     }
 
-    /// Lets a fault last. A machine may be destroyed meanwhile.
-    fn hold(&mut self, time: Duration) -> Done {
+    /// Lets a fault last. Meanwhile a machine may be destroyed, or a service killed.
+    pub(super) fn hold(&mut self, time: Duration) -> Done {
         const TICK: Duration = Duration::from_millis(20);
         self.note(format!("sleep {}", time.as_secs_f32()));
         for _ in 0..time.as_millis() / TICK.as_millis() {
@@ -126,9 +126,7 @@ impl Site {
 
     fn demand_report(&mut self, flaw: &str) -> Done {
         if self.destroyed().is_empty() {
-            let entries = self.deployment.endpoints(&self.deployment.servers());
-            let violation = self.await_status(Truth::Broken(flaw), &entries)?;
-            self.violations.extend(violation);
+            self.demand_status(Truth::Broken(flaw), &self.deployment.endpoints(&self.deployment.servers()))?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use quorate_tls::Connection;
 use super::super::dataset::{CACHE_TAGS, FIRST_VALUES, TAGS, cached, key};
 use super::super::directives::IDLE;
 use super::{LIMITS, PACE, Player, Turn, transaction};
-use crate::router::words;
+use crate::router::{pipeline, words};
 use crate::writers::ledger::Notice;
 
 /// The sizes of cached values in bytes. Each lasts for [`PHASE`] turns, which replace about half of the cache.
@@ -94,16 +94,7 @@ impl Player {
             _ => transaction(vec![format!("GET {text}"); TIMES]),
         };
         let mut client = self.entrance(tag % 2).and_then(|address| self.connect(address))?;
-        for line in &lines {
-            client.push(&words(line));
-        }
-        if client.flush().is_ok() {
-            for _ in &lines {
-                if client.receive().is_err() {
-                    break;
-                }
-            }
-        }
+        let _ = pipeline(&mut client, &Vec::from_iter(lines.iter().map(words)));
         Some(())
     }
 

@@ -73,7 +73,7 @@ impl Site {
     }
 
     /// Sends `count` requests ahead of their replies. Waits until all have succeeded, or a machine is destroyed.
-    fn pipe(&mut self, client: &mut Client, count: usize, request: impl Fn(usize) -> Vec<String>) -> Done {
+    pub(super) fn pipe(&mut self, client: &mut Client, count: usize, request: impl Fn(usize) -> Vec<String>) -> Done {
         let name = request(0).remove(0);
         let mut sent = 0;
         let mut answered = 0;

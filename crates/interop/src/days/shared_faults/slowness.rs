@@ -2,8 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_client::Client;
-
 use super::{DANGER_TIME, FAULT_TIME};
 use crate::days::dataset::key;
 use crate::days::day::Step;
@@ -33,18 +31,17 @@ impl Site {
 
     /// Sends ever larger unions, until one is slow on this machine and with this build.
     fn compute_unions(&mut self, step: Step) -> Done {
-        let (client, tag) = self.connect_primary(step)?;
-        let clients = &mut [client];
+        let (mut client, tag) = self.connect_primary(step)?;
         let source = key(tag, "ranks");
         let script = "for i = 1, 2000 do redis.call('ZADD', KEYS[1], i, i) end";
         self.note(format!("# Left out: a ZUNIONSTORE that takes {SLOW_REPLY:?}."));
-        self.call_together(clients, &["EVAL", script, "1", &source].map(str::to_owned))?;
+        self.pipe(&mut client, 1, |_| ["EVAL", script, "1", &source].map(str::to_owned).into())?;
         self.schedule_destruction(step, 2 * SLOW_REPLY)?;
         let mut count = 8;
         while count <= SOURCES_MAX {
             let sources = format!(" {source}").repeat(count);
             let begun = Instant::now();
-            self.call_together(clients, &words(format!("ZUNIONSTORE {} {count}{sources}", key(tag, "union"))))?;
+            self.pipe(&mut client, 1, |_| words(format!("ZUNIONSTORE {} {count}{sources}", key(tag, "union"))))?;
             if begun.elapsed() >= SLOW_REPLY || !self.destroyed().is_empty() {
                 return Ok(());
             }
@@ -66,20 +63,13 @@ impl Site {
                 clients.push(self.connect(self.deployment.address(host))?);
             }
             self.note("wait $!");
-            self.call_together(&mut clients, &words(&line))?;
-        }
-        Ok(())
-    }
-
-    /// Sends a request on all connections at once. Waits until all have succeeded, or a machine is destroyed.
-    fn call_together(&mut self, clients: &mut [Client], request: &[String]) -> Done {
-        let command = &request[0];
-        for client in &mut *clients {
-            client.push(request);
-            client.flush().map_err(|error| format!("{command} fails: {error}"))?;
-        }
-        for client in clients {
-            self.await_success(client, command)?;
+            for client in &mut clients {
+                client.push(&words(&line));
+                client.flush().map_err(|error| format!("{line} fails: {error}"))?;
+            }
+            for client in &mut clients {
+                self.await_success(client, &line)?;
+            }
         }
         Ok(())
     }
