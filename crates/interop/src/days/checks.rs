@@ -281,7 +281,8 @@ impl Site {
         for reply in replies {
             let Reply::Array(parts) = reply else { return Err(format!("EXEC answers {reply:?}").into()) };
             let parts: Vec<BTreeSet<u64>> = parts.into_iter().map(numbers).collect();
-            halves.extend(oracles::halves(&parts[0], &parts[1]));
+            // Transactions change the first two sets together.
+            halves.extend(parts[0].symmetric_difference(&parts[1]).copied());
             held.extend(parts.into_iter().flatten());
         }
         if !halves.is_subset(&self.known_halves) {

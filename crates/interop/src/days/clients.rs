@@ -88,15 +88,13 @@ impl Clients {
         let others = CLIENTS.iter().filter(|(setting, _)| model.has(*setting)).map(|(_, turn)| *turn);
         for (index, turn) in [Player::write as Turn].into_iter().chain(others).enumerate() {
             let directory = deployment.directory.clone();
-            let has_script = model.has(Setting::Scripts);
             let mut router = Router::with(directory.clone(), LIMITS);
-            router.greeting = has_script.then(|| ["SCRIPT", "LOAD", SCRIPT].map(str::to_owned).into());
+            router.greeting = model.has(Setting::Scripts).then(|| ["SCRIPT", "LOAD", SCRIPT].map(str::to_owned).into());
             let mut player = Player {
                 writer: Writer { router, ledger: self.ledger.clone(), insists: true },
                 board: self.board.clone(),
                 directory,
-                has_script,
-                has_plain_port: model.has(Setting::PlainClient),
+                model: model.clone(),
                 turns: 0,
                 workers: BTreeMap::new(),
                 expiring: None,
@@ -120,8 +118,8 @@ struct Player {
     writer: Writer,
     board: Shared<Board>,
     directory: Shared<Directory>,
-    has_script: bool,
-    has_plain_port: bool,
+    /// As at the beginning of the day.
+    model: Model,
     /// The number of turns that have ended.
     turns: usize,
     /// The workers that wait for a job, by the index of its tag.
@@ -176,7 +174,8 @@ impl Player {
     }
 
     fn transact(&mut self, tag: usize) -> Option<()> {
-        let second = if self.has_script { format!("EVALSHA {SCRIPT_SHA1} 1") } else { "SADD".to_owned() };
+        let second =
+            if self.model.has(Setting::Scripts) { format!("EVALSHA {SCRIPT_SHA1} 1") } else { "SADD".to_owned() };
         let left = key(tag, "left");
         let right = key(tag, "right");
         self.store(tag, |n| transaction([format!("SADD {left} {n}"), format!("{second} {right} {n}")]))

@@ -56,10 +56,8 @@ impl Options {
         let builds = Builds {
             server: existing(&self.server.clone().unwrap_or_else(|| binary().into()))?,
             release: self.release.as_ref().map(existing).transpose()?,
-            redis: Make::Redis.program(),
-            valkey: Make::Valkey.program(),
         };
-        let days = self.choose(&builds)?;
+        let days = self.choose()?;
         if self.list {
             for (label, day) in &days {
                 println!("{label}: {day}");
@@ -89,14 +87,14 @@ impl Options {
     }
 
     /// The days that the options name, each with a label.
-    fn choose(&mut self, builds: &Builds) -> Result<Vec<(String, Day)>, String> {
+    fn choose(&mut self) -> Result<Vec<(String, Day)>, String> {
         if !self.day.is_empty() {
             return Ok((1..).zip(&self.day).map(|(number, day)| (format!("day {number}"), day.clone())).collect());
         }
         let needs = [
-            (&builds.release, &[Setting::SomeReleased, Setting::AllReleased][..], "--release"),
-            (&builds.redis, &[Setting::SomeRedis], "redis-server"),
-            (&builds.valkey, &[Setting::SomeValkey], "valkey-server"),
+            (self.release.clone(), &[Setting::SomeReleased, Setting::AllReleased][..], "--release"),
+            (Make::Redis.program(), &[Setting::SomeRedis], "redis-server"),
+            (Make::Valkey.program(), &[Setting::SomeValkey], "valkey-server"),
         ];
         for (_, settings, what) in needs.into_iter().filter(|need| need.0.is_none()) {
             if settings.iter().any(|setting| self.restrictions.with.contains(setting)) {

@@ -172,14 +172,13 @@ fn steps(rng: &mut Rng, mut model: Model, restrictions: &Restrictions) -> Option
     swarm.retain(|action| model.topology.has_profile() || !action.needs_store());
     swarm.retain(|action| rng.below(100) < percent(*action) && restrictions.permit(*action));
     let has_interruptions = rng.below(3) == 0;
-    let count = usize::from(restrictions.steps);
-    let upgrade_at = model.has(Setting::AllReleased).then_some(0);
-    if upgrade_at.is_some() {
+    let begins_with_upgrade = model.has(Setting::AllReleased);
+    if begins_with_upgrade {
         swarm.retain(|action| *action != Action::Upgrade);
     }
     let mut steps = Vec::new();
-    for index in 0..count {
-        let actions = if upgrade_at == Some(index) { &[Action::Upgrade] } else { &swarm[..] };
+    for index in 0..restrictions.steps {
+        let actions = if begins_with_upgrade && index == 0 { &[Action::Upgrade] } else { &swarm[..] };
         let mut candidates = (0..if actions.is_empty() { 0 } else { ATTEMPTS }).map(|_| {
             let action = one_of(rng, actions);
             let pick = rng.below(Step::PICKS.into()) as u8;

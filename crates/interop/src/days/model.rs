@@ -216,7 +216,7 @@ impl Model {
             ChangePersistence => !topology.has_profile(),
             // The day gives no machine with two nodes another address.
             NewAddress | NewAddresses if topology == Topology::StorePairs => false,
-            SwitchDurable => self.after(action).conflict().is_none(),
+            SwitchDurable => self.after(Step { action, pick: 0, accident: None }).conflict().is_none(),
             // The new cluster gets the shape of the first.
             Restore => !topology.is_cluster() || self.extra_servers == 0 && !self.has_extra_shard,
             Upgrade => !self.has_only_this_build(),
@@ -230,9 +230,9 @@ impl Model {
         }
     }
 
-    fn after(&self, action: Action) -> Model {
+    pub(super) fn after(&self, step: Step) -> Model {
         let mut model = self.clone();
-        model.apply(Step { action, pick: 0, accident: None });
+        model.apply(step);
         model
     }
 
@@ -392,18 +392,15 @@ mod tests {
             ("store durable,always,voting-replicas,plain-client rolling-restart+destroy", Loss::Nothing),
             ("store durable,always,voting-replicas,plain-client full-disks+destroy", Loss::Nothing),
             ("cluster durable,always kill-all+lose-data", Loss::Nothing),
+            // Steps change the promise for later ones.
+            ("sentinel - switch-durable,partition", Loss::Nothing),
+            ("sentinel durable switch-durable,partition", Loss::Recent),
+            ("sentinel durable change-persistence:16,kill-all", Loss::Nothing),
+            ("sentinel durable,always change-persistence:0,kill-all", Loss::Everything),
+            ("sentinel some-redis upgrade,kill:4", Loss::Nothing),
         ] {
             assert_eq!(promise(day).loss, loss, "{day}");
         }
-    }
-
-    #[test]
-    fn steps_change_the_promise_for_later_ones() {
-        assert_eq!(promise("sentinel - switch-durable,partition").loss, Loss::Nothing);
-        assert_eq!(promise("sentinel durable switch-durable,partition").loss, Loss::Recent);
-        assert_eq!(promise("sentinel durable change-persistence:16,kill-all").loss, Loss::Nothing);
-        assert_eq!(promise("sentinel durable,always change-persistence:0,kill-all").loss, Loss::Everything);
-        assert_eq!(promise("sentinel some-redis upgrade,kill:4").loss, Loss::Nothing);
     }
 
     #[test]

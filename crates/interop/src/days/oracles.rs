@@ -1,6 +1,6 @@
 //! Judges what was observed during a day. Each function returns the violation, if there is one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
@@ -150,19 +150,6 @@ impl Upheaval {
     }
 }
 
-/// Judges how often a step has caused an event that it must not cause.
-pub(super) fn stability(upheaval: Upheaval, count: usize) -> Option<Violation> {
-    if count == 0 {
-        return None;
-    }
-    violated(Oracle::Stability, format!("the step has caused {count} × {upheaval:?}"))
-}
-
-/// Finds the numbers that are in only one of two sets, which transactions change together.
-pub(super) fn halves(left: &BTreeSet<u64>, right: &BTreeSet<u64>) -> BTreeSet<u64> {
-    left.symmetric_difference(right).copied().collect()
-}
-
 /// What a server holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Copy {
@@ -308,7 +295,6 @@ mod tests {
         assert_eq!(judge(accident, Notice::HalfTransaction), Some(Oracle::Disturbance));
         assert_eq!((judge(STRICT, Notice::StaleRead), judge(accident, Notice::StaleRead)), (Some(Oracle::Loss), None));
         assert_eq!((judge(lenient, Notice::LostJob), judge(accident, Notice::LostJob)), (Some(Oracle::Loss), None));
-        assert_eq!(halves(&[1, 2].into(), &[2, 3].into()), [1, 3].into());
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::day::{Action, Day, Setting, Step};
 use super::model::Loss;
 use super::offsite::Plan;
-use super::oracles::{self, Oracle, Violation};
+use super::oracles::{Oracle, Violation};
 use super::paging::Census;
 use super::site::{Builds, Done, Site};
 use crate::Shared;
@@ -153,8 +153,7 @@ fn begin(site: &mut Site, plan: Plan) -> Done {
 /// Takes one step, waits until the deployment has healed, and judges it.
 fn take(site: &mut Site, step: Step, day: &Day) -> Done {
     let promise = site.model.promise(step);
-    let mut after = site.model.clone();
-    after.apply(step);
+    let after = site.model.after(step);
     if day.has_action(Action::OldDirectory) || day.has_action(Action::Outage) {
         site.copy_directories()?;
     }
@@ -216,7 +215,10 @@ fn act_and_judge_stability(site: &mut Site, step: Step) -> Done {
     }
     for (upheaval, before) in upheavals.iter().zip(counts) {
         let caused = site.count(*upheaval)? - before;
-        site.violations.extend(oracles::stability(*upheaval, caused));
+        if caused > 0 {
+            let text = format!("the step has caused {caused} × {upheaval:?}");
+            site.violations.push(Violation { oracle: Oracle::Stability, text });
+        }
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use super::oracles::{Oracle, Violation};
 use super::paging::Census;
 use super::services::Services;
 use super::timeline::Timeline;
+use crate::Make;
 use crate::certificates::{Authority, local_names};
 use crate::harness::Topology;
 use crate::harness::deployment::{Deployment, Layout, Program, Role};
@@ -37,15 +38,13 @@ pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The result of something that the operator does.
 pub(super) type Done<T = ()> = Result<T, Violation>;
 
-/// The programs that days run.
+/// The builds of Quorate that days run.
 #[derive(Debug, Clone)]
 pub struct Builds {
     /// The build under test. Its tools are used in every day.
     pub server: PathBuf,
     /// The last release.
     pub release: Option<PathBuf>,
-    pub redis: Option<PathBuf>,
-    pub valkey: Option<PathBuf>,
 }
 
 /// An accident in the middle of a step.
@@ -149,14 +148,14 @@ impl Site {
     /// The program of a new process.
     pub(super) fn program(&self, host: usize, role: Role) -> Result<Program, String> {
         let has = |setting| self.model.has(setting);
-        let needed = |path: &Option<PathBuf>, what: &str| path.clone().ok_or_else(|| format!("this day needs {what}"));
+        let needed = |path: Option<PathBuf>, what: &str| path.ok_or_else(|| format!("this day needs {what}"));
         let is_second = host % 2 == 1;
         Ok(if has(Setting::AllReleased) || has(Setting::SomeReleased) && is_second {
-            Program::Quorate(needed(&self.builds.release, "--release")?)
+            Program::Quorate(needed(self.builds.release.clone(), "--release")?)
         } else if has(Setting::SomeRedis) && is_second && role == Role::Server {
-            Program::Other(needed(&self.builds.redis, "redis-server")?)
+            Program::Other(needed(Make::Redis.program(), "redis-server")?)
         } else if has(Setting::SomeValkey) && is_second && role == Role::Server {
-            Program::Other(needed(&self.builds.valkey, "valkey-server")?)
+            Program::Other(needed(Make::Valkey.program(), "valkey-server")?)
         } else {
             Program::Quorate(self.builds.server.clone())
         })

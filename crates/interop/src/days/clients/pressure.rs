@@ -9,7 +9,7 @@ use quorate_tls::Connection;
 
 use super::super::dataset::{CACHE_TAGS, FIRST_VALUES, TAGS, cached, key};
 use super::super::directives::IDLE;
-use super::{LIMITS, PACE, Player, Turn, transaction};
+use super::{LIMITS, PACE, Player, Setting, Turn, transaction};
 use crate::router::{pipeline, words};
 use crate::writers::ledger::Notice;
 
@@ -35,7 +35,7 @@ impl Player {
 
     /// The primary of a tag. For every second tag, it is a client port if there is one.
     fn entrance(&mut self, tag: usize) -> Option<SocketAddr> {
-        if self.has_plain_port && tag % 2 == 1 {
+        if self.model.has(Setting::PlainClient) && tag % 2 == 1 {
             self.find_gateway()
         } else {
             self.writer.router.route(TAGS[tag].as_bytes())

@@ -9,7 +9,7 @@ use quorate_interop::harness::{Topology, are_possible};
 use quorate_interop::{Ran, binary, skip_unless, tests};
 
 fn outcome(day: &str, server: &Path, logs: &Path) -> Outcome {
-    let builds = Builds { server: server.to_owned(), release: None, redis: None, valkey: None };
+    let builds = Builds { server: server.to_owned(), release: None };
     play(&day.parse().unwrap(), &builds, logs).unwrap_or_else(|why| panic!("{why}"))
 }
 
