@@ -7,28 +7,38 @@ use quorate_stdx::Rng;
 
 use crate::router::{pipeline, words};
 
+type Requests = Vec<Vec<String>>;
+/// Returns the requests that create a key. The number varies its value.
+type Creation = fn(&str, u64) -> Requests;
+
 /// Kinds of values. [`samples`] names one key of each.
-const KINDS: &[&str] = &[
-    "integer",
-    "embedded",
-    "raw",
-    "compressible",
-    "list",
-    "long-list",
-    "large-elements",
-    "integers",
-    "listpack-set",
-    "table-set",
-    "small-zset",
-    "large-zset",
-    "small-hash",
-    "large-hash",
-    "bitmap",
-    "sparse-hyperloglog",
-    "dense-hyperloglog",
-    "places",
-    "stream",
-    "read-stream",
+const KINDS: &[(&str, Creation)] = &[
+    ("integer", |key, n| with("SET", key, [n.to_string()])),
+    ("embedded", |key, n| with("SET", key, [format!("value {n}")])),
+    ("raw", |key, n| with("SET", key, [format!("{n:>100}")])),
+    ("compressible", |key, _| with("SET", key, ["abcd".repeat(500)])),
+    ("list", |key, n| with("RPUSH", key, (0..5).map(|i| format!("{}", i * n)))),
+    ("long-list", |key, n| with("RPUSH", key, (0..400).map(|i| format!("element {n} {i}")))),
+    ("large-elements", |key, _| with("RPUSH", key, (0..3).map(|i| format!("{i}").repeat(9000)))),
+    ("integers", |key, n| with("SADD", key, (0..20).map(|i| format!("{}", i * 1000 + n)))),
+    ("listpack-set", |key, _| with("SADD", key, (0..20).map(|i| format!("m{i}")))),
+    ("table-set", |key, n| with("SADD", key, (0..200).map(|i| format!("member {n} {i}")))),
+    ("small-zset", |key, _| with("ZADD", key, (0..10).flat_map(|i| [format!("{}.5", i * 3), format!("z{i}")]))),
+    ("large-zset", |key, n| with("ZADD", key, (0..200).flat_map(|i| [format!("{}", i % 50), format!("z{n} {i}")]))),
+    ("small-hash", |key, n| with("HSET", key, (0..8).flat_map(|i| [format!("f{i}"), format!("{}", n + i)]))),
+    ("large-hash", |key, n| with("HSET", key, (0..200).flat_map(|i| [format!("field {i}"), format!("value {n}")]))),
+    ("bitmap", |key, n| {
+        let fields = format!("BITFIELD {key} SET u17 #7 {n} OVERFLOW SAT INCRBY i5 100 30");
+        vec![words(format!("SETBIT {key} {} 1", n % 5000)), words(fields)]
+    }),
+    ("sparse-hyperloglog", |key, n| with("PFADD", key, (0..50).map(|i| format!("{n} {i}")))),
+    ("dense-hyperloglog", |key, n| with("PFADD", key, (0..3000).map(|i| format!("{n} {i}")))),
+    ("places", |key, n| {
+        let place = |i: u64| [format!("{}", (n + i * 7) % 180), format!("{}.5", i * 4), format!("place {i}")];
+        with("GEOADD", key, (0..20).flat_map(place))
+    }),
+    ("stream", stream),
+    ("read-stream", read_stream),
 ];
 
 /// The first kinds are strings. Most keys are of these.
@@ -36,7 +46,7 @@ const STRINGS: u64 = 4;
 
 /// The names of one key of each kind, which [`fill`] creates.
 pub fn samples() -> Vec<String> {
-    KINDS.iter().map(|kind| format!("{kind}:0")).collect()
+    KINDS.iter().map(|(kind, _)| format!("{kind}:0")).collect()
 }
 
 /// Creates `keys` keys: mostly strings, 5 % collections, and 10 % with a TTL of one to two hours.
@@ -54,8 +64,9 @@ pub fn fill(client: &mut Client, keys: u64, seed: u64) -> io::Result<()> {
             _ if rng.below(20) == 0 => (STRINGS + rng.below(kinds - STRINGS)) as usize,
             _ => rng.below(STRINGS - 1) as usize,
         };
-        let key = format!("{}:{}", KINDS[kind], if number < kinds { 0 } else { number });
-        pending.extend(requests(KINDS[kind], &key, &mut rng));
+        let (name, create) = KINDS[kind];
+        let key = format!("{name}:{}", if number < kinds { 0 } else { number });
+        pending.extend(create(&key, rng.below(1_000_000)));
         // Samples have no TTL, because a test compares them with copies that have none.
         if number >= kinds && rng.below(10) == 0 {
             pending.push(words(format!("PEXPIRE {key} {}", 3_600_000 + rng.below(3_600_000))));
@@ -93,44 +104,12 @@ fn send(client: &mut Client, requests: &[Vec<impl AsRef<[u8]>>]) -> io::Result<(
     refusal.map_or(Ok(()), |text| Err(io::Error::other(text)))
 }
 
-fn requests(kind: &str, key: &str, rng: &mut Rng) -> Vec<Vec<String>> {
-    let with = |command: &str, members: &mut dyn Iterator<Item = String>| {
-        vec![[command.to_owned(), key.to_owned()].into_iter().chain(members).collect()]
-    };
-    let set = |value: String| with("SET", &mut std::iter::once(value));
-    let n = rng.below(1_000_000);
-    match kind {
-        "integer" => set(n.to_string()),
-        "embedded" => set(format!("value {n}")),
-        "raw" => set(format!("{n:>100}")),
-        "compressible" => set("abcd".repeat(500)),
-        "list" => with("RPUSH", &mut (0..5).map(|i| format!("{}", i * n))),
-        "long-list" => with("RPUSH", &mut (0..400).map(|i| format!("element {} {i}", n))),
-        "large-elements" => with("RPUSH", &mut (0..3).map(|i| format!("{i}").repeat(9000))),
-        "integers" => with("SADD", &mut (0..20).map(|i| format!("{}", i * 1000 + n))),
-        "listpack-set" => with("SADD", &mut (0..20).map(|i| format!("m{i}"))),
-        "table-set" => with("SADD", &mut (0..200).map(|i| format!("member {n} {i}"))),
-        "small-zset" => with("ZADD", &mut (0..10).flat_map(|i| [format!("{}.5", i * 3), format!("z{i}")])),
-        "large-zset" => with("ZADD", &mut (0..200).flat_map(|i| [format!("{}", i % 50), format!("z{n} {i}")])),
-        "small-hash" => with("HSET", &mut (0..8).flat_map(|i| [format!("f{i}"), format!("{}", n + i)])),
-        "large-hash" => with("HSET", &mut (0..200).flat_map(|i| [format!("field {i}"), format!("value {n}")])),
-        "bitmap" => vec![
-            words(format!("SETBIT {key} {} 1", n % 5000)),
-            words(format!("BITFIELD {key} SET u17 #7 {n} OVERFLOW SAT INCRBY i5 100 30")),
-        ],
-        "sparse-hyperloglog" => with("PFADD", &mut (0..50).map(|i| format!("{n} {i}"))),
-        "dense-hyperloglog" => with("PFADD", &mut (0..3000).map(|i| format!("{n} {i}"))),
-        "places" => with(
-            "GEOADD",
-            &mut (0..20).flat_map(|i| [format!("{}", (n + i * 7) % 180), format!("{}.5", i * 4), format!("place {i}")]),
-        ),
-        _ => stream(kind == "read-stream", key, n),
-    }
+fn with(command: &str, key: &str, members: impl IntoIterator<Item = String>) -> Requests {
+    vec![[command.to_owned(), key.to_owned()].into_iter().chain(members).collect()]
 }
 
-/// Creates a stream with entries of several forms, which is trimmed and has deleted entries. If it `is_read`, it has
-/// two consumer groups, one of them with pending entries.
-fn stream(is_read: bool, key: &str, n: u64) -> Vec<Vec<String>> {
+/// Creates a stream with entries of several forms, which is trimmed and has deleted entries.
+fn stream(key: &str, n: u64) -> Requests {
     let mut requests = Vec::new();
     let mut push = |words: &[&str]| requests.push(words.iter().map(|word| (*word).to_owned()).collect());
     for i in 1..=150_u64 {
@@ -144,13 +123,18 @@ fn stream(is_read: bool, key: &str, n: u64) -> Vec<Vec<String>> {
     }
     push(&["XDEL", key, &format!("{}-0", n + 48), &format!("{}-1", n + 48)]);
     push(&["XTRIM", key, "MINID", &format!("{}-1", n + 20)]);
-    if is_read {
-        push(&["XGROUP", "CREATE", key, "readers", "0"]);
-        push(&["XGROUP", "CREATE", key, "watchers", "$"]);
-        push(&["XREADGROUP", "GROUP", "readers", "alice", "COUNT", "5", "STREAMS", key, ">"]);
-        push(&["XREADGROUP", "GROUP", "readers", "bob", "NOACK", "COUNT", "1", "STREAMS", key, ">"]);
-        push(&["XAUTOCLAIM", key, "readers", "carol", "0", "-", "COUNT", "2"]);
-        push(&["XADD", key, "*", "name", "the last one"]);
-    }
     requests
+}
+
+/// The same with two consumer groups, one of them with pending entries.
+fn read_stream(key: &str, n: u64) -> Requests {
+    let reads = [
+        format!("XGROUP CREATE {key} readers 0"),
+        format!("XGROUP CREATE {key} watchers $"),
+        format!("XREADGROUP GROUP readers alice COUNT 5 STREAMS {key} >"),
+        format!("XREADGROUP GROUP readers bob NOACK COUNT 1 STREAMS {key} >"),
+        format!("XAUTOCLAIM {key} readers carol 0 - COUNT 2"),
+    ];
+    [stream(key, n), reads.map(words).into(), with("XADD", key, ["*", "name", "the last one"].map(str::to_owned))]
+        .concat()
 }
