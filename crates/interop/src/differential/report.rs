@@ -126,24 +126,20 @@ pub(super) fn shown(reply: &Reply) -> String {
     if text.chars().count() > LONGEST { format!("{text:.LONGEST$}...") } else { text }
 }
 
+/// Like [`crate::shown`], but it tells strings from numbers and sets from arrays, and escapes bytes.
 fn whole(reply: &Reply) -> String {
     let list = |items: &[Reply]| items.iter().map(whole).collect::<Vec<_>>().join(", ");
     match reply {
         Reply::Simple(text) => text.escape_ascii().to_string(),
         Reply::Error(text) => format!("(error) {}", String::from_utf8_lossy(text)),
-        Reply::Int(number) => number.to_string(),
         Reply::Bulk(text) | Reply::Verbatim(_, text) => format!("\"{}\"", text.escape_ascii()),
-        Reply::Null => "(nil)".to_owned(),
         Reply::Array(items) => format!("[{}]", list(items)),
         Reply::Set(items) => format!("set [{}]", list(items)),
-        Reply::Push(items) => format!("push [{}]", list(items)),
         Reply::Map(pairs) => {
             let pair = |(name, value): &(Reply, Reply)| format!("{}: {}", whole(name), whole(value));
             format!("{{{}}}", pairs.iter().map(pair).collect::<Vec<_>>().join(", "))
         }
-        Reply::Double(number) => format!("(double) {number}"),
-        Reply::Boolean(truth) => truth.to_string(),
-        Reply::BigNumber(digits) => format!("(big number) {}", digits.escape_ascii()),
+        other => crate::shown(other),
     }
 }
 
