@@ -192,12 +192,3 @@ fn the_keys_of_a_whole_command_are_found_as_newer_servers_find_them() {
         }
     }
 }
-
-#[test]
-fn blocking_commands_do_not_wait_in_scripts() {
-    let server = Server::start(&[]);
-    for call in ["BLPOP x 0", "BRPOPLPUSH x y 0", "BLMOVE x y LEFT LEFT 0", "BZPOPMIN x 0"] {
-        let request = format!("EVAL return(redis.call(unpack(ARGV))) 0 {call}");
-        assert_eq!(server.connect().reply(&request), Reply::Null, "{call}");
-    }
-}

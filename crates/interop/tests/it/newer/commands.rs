@@ -1,7 +1,7 @@
 //! Tests what data commands have learned since Redis 7.0: their replies, and the data of replicas when a primary runs
 //! them.
 
-use quorate_interop::{Make, Server, Talk, await_data};
+use quorate_interop::{Make, Server, Talk, await_data, tests};
 
 const OPTIONS: &[&str] = &["--repl-diskless-sync-delay", "0"];
 
@@ -17,6 +17,10 @@ const AGREED: &[&str] = &[
     "LSET list -9223372036854775808 d",
     "LRANGE list 0 -1",
     "BLPOP list 1e400",
+    "EVAL return(redis.call(unpack(ARGV))) 0 BLPOP x 0",
+    "EVAL return(redis.call(unpack(ARGV))) 0 BRPOPLPUSH x y 0",
+    "EVAL return(redis.call(unpack(ARGV))) 0 BLMOVE x y LEFT LEFT 0",
+    "EVAL return(redis.call(unpack(ARGV))) 0 BZPOPMIN x 0",
     "SET number 5",
     "OBJECT REFCOUNT number",
     "HSET hash f v",
@@ -87,10 +91,11 @@ const FIELDS: Example = Example {
 };
 
 /// Runs the writes on a primary that the replica follows, and compares the replies of both to the reads.
-fn compare(primary: &Server, replica: &Server, examples: [Example; 2]) {
+fn compare(primary: Make, replica: Make, examples: [Example; 2]) {
+    let [Some(primary), Some(replica)] = [primary, replica].map(|make| Server::of(make, OPTIONS)) else { return };
     let mut above = primary.connect();
     let mut below = replica.connect();
-    replica.follow(primary);
+    replica.follow(&primary);
     above.fill(1, examples.iter().flat_map(|example| example.writes).map(ToString::to_string));
     above.order("SET last 1");
     await_data("the last write has arrived", || below.ask("GET last") == "1");
@@ -111,16 +116,8 @@ fn replies_follow_the_newer_servers() {
     }
 }
 
-#[test]
-fn our_replica_understands_what_newer_primaries_replicate() {
-    for (version, example) in [(Make::Valkey, FROM_VALKEY), (Make::Redis86, FROM_REDIS)] {
-        let Some(primary) = Server::of(version, OPTIONS) else { continue };
-        compare(&primary, &Server::start(OPTIONS), [example, FIELDS]);
-    }
-}
-
-#[test]
-fn an_older_replica_understands_what_we_replicate() {
-    let Some(replica) = Server::of(Make::Redis, OPTIONS) else { return };
-    compare(&Server::start(OPTIONS), &replica, [FROM_VALKEY, FROM_REDIS]);
+tests! {
+    our_replica_understands_what_valkey_replicates => compare(Make::Valkey, Make::Ours, [FROM_VALKEY, FIELDS]);
+    our_replica_understands_what_redis_8_replicates => compare(Make::Redis86, Make::Ours, [FROM_REDIS, FIELDS]);
+    an_older_replica_understands_what_we_replicate => compare(Make::Ours, Make::Redis, [FROM_VALKEY, FROM_REDIS]);
 }

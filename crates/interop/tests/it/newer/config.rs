@@ -2,9 +2,7 @@
 //! one server to the other and back, and the form of ACL rules.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::fs;
-use std::path::Path;
 
 use quorate_interop::cluster::lone;
 use quorate_interop::{Make, Server, Talk, assert_contains, await_that, binary, fields, free_port, items, shown};
@@ -13,16 +11,8 @@ use crate::server::acl::call;
 
 const NEWER: [Make; 2] = [Make::Valkey, Make::Redis86];
 
-/// All directives but those that `Server` sets on the command line.
 fn configuration(server: &Server) -> BTreeMap<String, String> {
-    let mut all = fields(&server.connect().reply("CONFIG GET *"));
-    all.retain(|name, _| !["port", "dir"].contains(&&**name));
-    all
-}
-
-/// The words that start a newer server with this file.
-fn with_file(version: Make, file: &Path) -> [OsString; 2] {
-    [version.program().unwrap().into(), file.into()]
+    fields(&server.connect().reply("CONFIG GET *"))
 }
 
 const COMMON: &str = "maxmemory 100mb\nlatency-tracking-info-percentiles 50 90.5\nmaxmemory-clients 5%\n\
@@ -37,28 +27,26 @@ const OF_REDIS: &str = "notify-keyspace-events Koc\nreplica-full-sync-buffer-lim
 #[test]
 fn a_file_of_a_newer_server_means_the_same_here_and_loses_nothing_on_its_way_back() {
     for (version, lines) in [(Make::Valkey, OF_VALKEY), (Make::Redis86, OF_REDIS)] {
-        let Some(mut theirs) = Server::of(version, &[]) else { continue };
-        let mut ours = Server::start(&[]);
-        let [file, copy] = [&theirs, &ours].map(|server| server.directory().join("moved.conf"));
-        fs::write(&file, format!("{COMMON}{lines}")).unwrap();
-        theirs.kill_and_start(&with_file(version, &file), &["--enable-debug-command", "yes"]);
+        let Some(mut server) = Server::of(version, &[]) else { continue };
+        fs::write(server.file(), format!("{COMMON}{lines}")).unwrap();
+        let theirs = [version.program().unwrap().into(), server.file().into()];
+        server.kill_and_start(&theirs, &["--enable-debug-command", "yes"]);
         // The file then has a line for every directive.
-        theirs.order("DEBUG CONFIG-REWRITE-FORCE-ALL");
-        let mut expected = configuration(&theirs);
-        let users = theirs.ask("ACL LIST");
+        server.order("DEBUG CONFIG-REWRITE-FORCE-ALL");
+        let mut expected = configuration(&server);
+        let users = server.ask("ACL LIST");
 
-        fs::copy(&file, &copy).unwrap();
-        ours.kill_and_start(&[binary(), "server".into(), copy.clone().into()], &[]);
-        let here = configuration(&ours);
+        server.kill_and_start(&[binary(), "server".into(), server.file().into()], &[]);
+        let here = configuration(&server);
         for (name, value) in &expected {
             assert_eq!(here.get(name), Some(value), "{name} of {version:?}");
         }
-        ours.order("CONFIG SET maxmemory 7mb; CONFIG REWRITE");
+        server.order("CONFIG SET maxmemory 7mb; CONFIG REWRITE");
 
-        theirs.kill_and_start(&with_file(version, &copy), &[]);
+        server.kill_and_start(&theirs, &[]);
         expected.insert("maxmemory".to_owned(), (7 << 20).to_string());
-        assert_eq!(configuration(&theirs), expected, "{version:?}");
-        assert_eq!(theirs.ask("ACL LIST"), users, "{version:?}");
+        assert_eq!(configuration(&server), expected, "{version:?}");
+        assert_eq!(server.ask("ACL LIST"), users, "{version:?}");
     }
 }
 
@@ -95,7 +83,7 @@ fn values_are_accepted_shown_and_refused_as_by_both_newer_servers() {
     let [Some(valkey), Some(redis)] = NEWER.map(|version| Server::of(version, &[])) else { return };
     let ours = Server::start(&[]);
     let mut clients = [&valkey, &redis, &ours].map(Server::connect);
-    let [of_valkey, of_redis, of_ours] = clients.each_mut().map(|client| fields(&client.reply("CONFIG GET *")));
+    let [of_valkey, of_redis, of_ours] = [&valkey, &redis, &ours].map(configuration);
     let names: Vec<&String> = of_valkey.keys().filter(|name| of_redis.contains_key(*name)).collect();
     assert!(names.len() > 150);
     for name in names {
@@ -189,10 +177,8 @@ fn watched(server: &Server) -> [BTreeMap<String, String>; 2] {
 
 #[test]
 fn a_file_of_a_newer_sentinel_means_the_same_here() {
-    for version in NEWER {
-        let Some(mut theirs) = Server::of(version, &[]) else { continue };
+    for version in NEWER.into_iter().filter(|version| version.program().is_some()) {
         let [primary, replica, sentinel] = [(); 3].map(|()| free_port());
-        let file = theirs.directory().join("sentinel.conf");
         let lines = format!(
             "sentinel deny-scripts-reconfig no\nsentinel resolve-hostnames yes\nsentinel announce-hostnames yes\n\
              sentinel announce-ip localhost\nsentinel announce-port {sentinel}\nsentinel sentinel-user a\n\
@@ -204,14 +190,11 @@ fn a_file_of_a_newer_sentinel_means_the_same_here() {
              sentinel known-replica m 127.0.0.1 {replica}\n\
              sentinel known-sentinel m 127.0.0.1 {sentinel} be00dda0cba712b7fef2c8218de1ae21e10e9981\n"
         );
-        fs::write(&file, lines).unwrap();
-        theirs.kill_and_start(&with_file(version, &file), &["--sentinel"]);
-        theirs.order("SENTINEL FLUSHCONFIG");
-        let mut ours = Server::start(&[]);
-        let copy = ours.directory().join("sentinel.conf");
-        fs::copy(&file, &copy).unwrap();
-        ours.kill_and_start(&[binary(), "sentinel".into(), copy.into()], &[]);
-        assert_eq!(watched(&ours), watched(&theirs), "{version:?}");
+        let mut server = Server::sentinel(version, &lines);
+        server.order("SENTINEL FLUSHCONFIG");
+        let theirs = watched(&server);
+        server.kill_and_start(&[binary(), "sentinel".into(), server.file().into()], &[]);
+        assert_eq!(watched(&server), theirs, "{version:?}");
     }
 }
 

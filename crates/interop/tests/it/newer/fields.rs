@@ -126,8 +126,7 @@ fn a_sentinel_logs_the_output_of_its_scripts() {
 }
 
 /// INFO's figures about clients after each step.
-fn interests(make: Make) -> Option<Vec<[u64; 3]>> {
-    let server = Server::of(make, &[])?;
+fn interests(server: &Server) -> Vec<[u64; 3]> {
     let [mut observer, mut first, mut second] = [0; 3].map(|_| server.connect());
     let mut look = || ["pubsub_clients", "watching_clients", "total_watched_keys"].map(|name| observer.figure(name));
     let mut found = vec![look()];
@@ -144,16 +143,7 @@ fn interests(make: Make) -> Option<Vec<[u64; 3]>> {
     first.reply("WATCH a");
     drop((first, second));
     await_that("clients that are gone no longer count", || look() == [0; 3]);
-    Some(found)
-}
-
-#[test]
-fn subscriptions_and_watched_keys_show_at_once() {
-    let ours = interests(Make::Ours).unwrap();
-    assert_eq!(ours[1..4], [[0, 1, 2], [0, 1, 2], [0, 0, 0]]);
-    for make in &ALL[1..] {
-        assert!(interests(*make).is_none_or(|theirs| theirs == ours), "{make:?}: {:?}", interests(*make));
-    }
+    found
 }
 
 /// The traffic as CLIENT LIST shows it, for a client that has sent some requests, and for a blocked one.
@@ -177,11 +167,15 @@ fn traffic(server: &Server) -> [String; 2] {
 }
 
 #[test]
-fn the_traffic_of_each_client_is_counted_alike() {
-    let ours = traffic(&Server::start(&[]));
-    assert!(ours[1].starts_with("watch=0 tot-net-in=") && ours[1].ends_with(" tot-net-out=7 tot-cmds=1"), "{ours:?}");
+fn subscriptions_watched_keys_and_the_traffic_of_each_client_are_counted_alike_and_at_once() {
+    let ours = Server::start(&[]);
+    let figures = interests(&ours);
+    assert_eq!(figures[1..4], [[0, 1, 2], [0, 1, 2], [0, 0, 0]]);
+    let told = traffic(&ours);
+    assert!(told[1].starts_with("watch=0 tot-net-in=") && told[1].ends_with(" tot-net-out=7 tot-cmds=1"), "{told:?}");
     for theirs in Server::each(&ALL[1..], &[]) {
-        assert_eq!(ours, traffic(&theirs));
+        assert_eq!(interests(&theirs), figures);
+        assert_eq!(traffic(&theirs), told);
     }
 }
 

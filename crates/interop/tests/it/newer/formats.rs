@@ -64,16 +64,31 @@ fn assert_same(ours: &[String], theirs: &[String], what: &str) {
 }
 
 #[test]
-fn todays_primaries_send_our_replica_everything() {
-    for primary in Server::each(&NEWER, OPTIONS) {
-        fill(&primary, 1);
+fn todays_servers_give_us_everything_through_a_replica_and_in_both_kinds_of_files() {
+    let options = [OPTIONS, &["--appendonly", "yes"]].concat();
+    for mut server in Server::each(&NEWER, &options) {
+        fill(&server, 1);
+        let mut client = server.connect();
+        client.order("SAVE");
+        let loaded = Server::start_with(OPTIONS, &server.directory().join("dump.rdb"));
+        assert_same(&state(&loaded), &state(&server), "the RDB file");
+        client.must("BGREWRITEAOF");
+        await_data("the data are in the base file", || {
+            let info = client.ask("INFO persistence");
+            info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
+        });
         let replica = Server::start(OPTIONS);
-        replica.follow(&primary);
-        assert_same(&state(&replica), &state(&primary), "the snapshot");
-        fill_hashes(&mut primary.connect(), 2);
-        primary.order("SET last 1");
+        replica.follow(&server);
+        assert_same(&state(&replica), &state(&server), "the snapshot");
+
+        fill_hashes(&mut client, 2);
+        client.order("SET last 1");
+        client.must("WAITAOF 1 0 0");
         await_data("the last write has arrived", || replica.ask("GET last") == "1");
-        assert_same(&state(&replica), &state(&primary), "the stream");
+        let theirs = state(&server);
+        assert_same(&state(&replica), &theirs, "the stream");
+        server.restart_as(Make::Ours, &options);
+        assert_same(&state(&server), &theirs, "the append-only file");
     }
 }
 
@@ -89,31 +104,6 @@ fn todays_replicas_follow_our_primary_side_by_side() {
     for replica in &replicas {
         replica.await_link();
         assert_same(&state(replica), &state(&primary), &replica.log());
-    }
-}
-
-#[test]
-fn files_of_todays_servers_are_loaded() {
-    for append_only in ["no", "yes"] {
-        let options = [OPTIONS, &["--appendonly", append_only]].concat();
-        for mut server in Server::each(&NEWER, &options) {
-            fill(&server, 4);
-            let mut client = server.connect();
-            if append_only == "yes" {
-                client.must("BGREWRITEAOF");
-                await_data("the data are in the base file", || {
-                    let info = client.ask("INFO persistence");
-                    info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
-                });
-                fill_hashes(&mut client, 5);
-                client.must("WAITAOF 1 0 0");
-            } else {
-                client.order("SAVE");
-            }
-            let theirs = state(&server);
-            server.restart_as(Make::Ours, &options);
-            assert_same(&state(&server), &theirs, &format!("appendonly {append_only}"));
-        }
     }
 }
 

@@ -180,20 +180,13 @@ fn a_client_learns_of_its_own_changes_between_its_replies() {
 }
 
 #[test]
-fn a_library_may_use_the_table_server() {
+fn libraries_scripts_and_logs_have_the_names_of_valkey() {
     for server in Server::each(&LIKE_VALKEY, &[]) {
         let mut client = server.connect();
         let library = "#!lua name=counter\n\
             server.register_function('count', function(keys) return server.call('INCR', keys[1]) end)";
         assert_eq!(client.ask_words(&["FUNCTION", "LOAD", library]), "counter");
         assert_eq!(client.ask("FCALL count 1 k; EVAL return(server.call('GET',KEYS[1])) 1 k"), "1; 1");
-    }
-}
-
-#[test]
-fn logs_and_scripts_are_shown_as_by_valkey() {
-    for server in Server::each(&LIKE_VALKEY, &[]) {
-        let mut client = server.connect();
         client.converse(&[
             ("SCRIPT LOAD return", "63143b6f8007b98c53ca2149822777b3566f9241"),
             ("SCRIPT SHOW 63143b6f8007b98c53ca2149822777b3566f9241", "return"),
