@@ -120,36 +120,29 @@ fn the_first_process_ends_at_a_signal_before_it_has_its_configuration_or_its_all
 }
 
 #[test]
-fn a_server_as_the_first_process_reaps_orphans_and_saves_at_a_signal() {
+fn each_lasting_command_reaps_orphans_as_the_first_process_and_a_server_saves_at_a_signal() {
     let place = tempfile::tempdir().unwrap();
-    let port = free_port();
-    let (mut parent, pid) =
-        first_process(place.path(), &format!("tail -f /dev/null & exec quorate server --port {port}"));
-    await_that("the server takes a write", || try_ask(localhost(port), "SET a 1") == "OK");
-    signal(children(pid)[0], "-KILL");
-    await_that("the orphan is reaped", || children(pid).is_empty());
-    signal(pid, "-TERM");
-    assert_eq!(parent.await_end(), Some(0));
-    assert!(place.path().join("dump.rdb").exists());
-}
-
-#[test]
-fn each_lasting_command_reaps_orphans_as_the_first_process() {
-    let server = Server::configured(Make::Ours, "");
-    let address = server.address();
-    let place = tempfile::tempdir().unwrap();
+    let start = |command: &str| first_process(place.path(), &format!("tail -f /dev/null & exec quorate {command}"));
+    let reap_and_end = |command: &str, (mut parent, pid): (Process, u32)| {
+        signal(children(pid)[0], "-KILL");
+        await_that(&format!("{command} reaps the orphan"), || children(pid).is_empty());
+        signal(pid, "-TERM");
+        parent.await_end()
+    };
+    let address = localhost(free_port());
+    let server = start(&format!("server --port {}", address.port()));
+    await_that("the server takes a write", || try_ask(address, "SET a 1") == "OK");
     std::fs::write(place.path().join("sentinel.conf"), format!("port {}\n", free_port())).unwrap();
     for command in [
         "sentinel sentinel.conf".to_owned(),
         format!("dashboard --watch {address} --listen 127.0.0.1:{}", free_port()),
         format!("backup run {address} backup --dir spool"),
     ] {
-        let (mut parent, pid) = first_process(place.path(), &format!("tail -f /dev/null & exec quorate {command}"));
-        signal(children(pid)[0], "-KILL");
-        await_that(&format!("{command} reaps the orphan"), || children(pid).is_empty());
-        signal(pid, "-TERM");
-        assert!(matches!(parent.await_end(), Some(0 | 143)), "{command}");
+        assert!(matches!(reap_and_end(&command, start(&command)), Some(0 | 143)), "{command}");
     }
+    assert!(!place.path().join("dump.rdb").exists());
+    assert_eq!(reap_and_end("the server", server), Some(0));
+    assert!(place.path().join("dump.rdb").exists());
 }
 
 #[test]

@@ -71,11 +71,18 @@ fn all_examples_fit_kubernetes_and_restrict_their_pods() {
 }
 
 #[test]
-fn no_pod_names_a_user_if_the_cluster_assigns_it() {
+fn all_pods_take_labels_and_annotations_as_text_keep_those_of_the_chart_and_name_no_assigned_user() {
+    let own = r"podLabels.team=7,podLabels.app\.kubernetes\.io/name=other,podAnnotations.inject=false,podAnnotations.note=a: #b";
     for example in ["haproxy.yaml", "standby.yaml"] {
         let file = chart::directory().join("ci").join(example);
-        let options = ["--values", file.to_str().unwrap(), "--set", "assignedUser=true"];
+        let options = ["--values", file.to_str().unwrap(), "--set", own, "--set", "assignedUser=true"];
         let Some(mut documents) = manifests("db", &options) else { return };
+        assert!(pods(&documents).count() >= 3, "{example}");
+        for pod in pods(&documents) {
+            assert!(chooses(&json!({ "team": "7", "app.kubernetes.io/name": "quorate" }), pod), "{pod}");
+            assert_eq!(pod["metadata"]["annotations"]["inject"], "false", "{pod}");
+            assert_eq!(pod["metadata"]["annotations"]["note"], "a: #b", "{pod}");
+        }
         let Some(files) = peers::manifests() else { return };
         documents.push(files["helm/application.yaml"][0].clone());
         for pod in pods(&documents) {
@@ -312,20 +319,5 @@ fn alerts_find_a_dead_pod_of_any_release_and_keep_releases_apart() {
         ),
     ] {
         alerts::check_series(&lines, firing, false).unwrap_or_else(|report| panic!("{lines:?}: {report}"));
-    }
-}
-
-#[test]
-fn all_pods_take_labels_and_annotations_as_text_and_keep_those_of_the_chart() {
-    let own = r"podLabels.team=7,podLabels.app\.kubernetes\.io/name=other,podAnnotations.inject=false,podAnnotations.note=a: #b";
-    for example in ["haproxy.yaml", "standby.yaml"] {
-        let file = chart::directory().join("ci").join(example);
-        let Some(documents) = manifests("db", &["--values", file.to_str().unwrap(), "--set", own]) else { return };
-        assert!(pods(&documents).count() >= 3, "{example}");
-        for pod in pods(&documents) {
-            assert!(chooses(&json!({ "team": "7", "app.kubernetes.io/name": "quorate" }), pod), "{pod}");
-            assert_eq!(pod["metadata"]["annotations"]["inject"], "false", "{pod}");
-            assert_eq!(pod["metadata"]["annotations"]["note"], "a: #b", "{pod}");
-        }
     }
 }

@@ -95,10 +95,19 @@ fn the_compose_file_starts_a_store_that_outlasts_its_containers() {
 }
 
 #[test]
-fn the_compose_store_keeps_its_new_password_and_its_keys_when_a_volume_is_lost() {
+fn the_compose_store_takes_renewed_certificates_and_keeps_its_new_password_and_its_keys_when_a_volume_is_lost() {
     let Some(compose) = Compose::new() else { return };
     let mut containers = compose.up();
     assert_eq!(compose.ask_proxy("set order paid"), "OK");
+    compose.run("quorate init shop --renew").must();
+    for host in HOSTS {
+        let log = compose.volume(host).join("log");
+        await_that("the host has taken its new certificate", || {
+            std::fs::read_to_string(&log).unwrap().contains("The TLS files have changed")
+        });
+    }
+    compose.shop.await_health("sync set of 3");
+
     let old = compose.shop.password();
     compose.run("quorate password shop").must();
     compose.run("quorate password shop --end-old").must();
@@ -124,18 +133,4 @@ fn a_lasting_command_of_the_service_init_gets_the_stop_signal() {
     await_that("the command is the first process", || std::fs::read_to_string(&name).unwrap() == "quorate\n");
     container.signal("-TERM");
     await_that("the command ends", || container.has_ended());
-}
-
-#[test]
-fn the_hosts_of_the_compose_store_take_renewed_certificates_while_they_run() {
-    let Some(compose) = Compose::new() else { return };
-    let _containers = compose.up();
-    compose.run("quorate init shop --renew").must();
-    for host in HOSTS {
-        let log = compose.volume(host).join("log");
-        await_that("the host has taken its new certificate", || {
-            std::fs::read_to_string(&log).unwrap().contains("The TLS files have changed")
-        });
-    }
-    compose.shop.await_health("sync set of 3");
 }
