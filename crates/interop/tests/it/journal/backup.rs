@@ -64,7 +64,7 @@ fn restore_instants(tools: &Tools, mut disturb: impl FnMut()) {
     bank.go_on(phase);
     let transfers = bank.close();
     let last = now();
-    backup.stop();
+    assert!(backup.shut_down());
     tools.must(&format!("backup check {location}"));
     assert!(!backup.log().contains(SECRET_KEY));
 
@@ -127,11 +127,11 @@ fn keep_recent(tools: &Tools) {
     let bank = Bank::open(&site::directory(&source), Spread);
     for deletions in 1..=size(2, 10) {
         await_that("a journal is deleted", || backup.log().matches("Deleted the journal").count() >= deletions);
-        backup.restart();
+        backup.spawn();
         tools.await_upload();
     }
     let transfers = bank.close();
-    backup.stop();
+    assert!(backup.shut_down());
     let oldest = now() - KEEP;
     tools.must(&format!("backup check {location}"));
     let restore = format!("backup restore {location} {}", target.plain_address(0));
@@ -176,11 +176,11 @@ fn a_killed_backup_resumes_and_undoes_a_flush_and_a_damaged_one_is_refused() {
     let mut backup = tools.record(source.plain_address(0), QUICK);
     backup.kill();
     assert_eq!(client.ask("MULTI; INCR a; DECR b; EXEC; RPUSH list x"), "OK; QUEUED; QUEUED; [2 1]; 1");
-    backup.restart();
+    backup.spawn();
     tools.await_upload();
     assert!(source.running().all(|node| node.figure("sync_full") == 1));
     client.order("FLUSHALL");
-    backup.stop();
+    assert!(backup.shut_down());
 
     let restore = format!("backup restore archive {} --before-flush", target.address());
     tools.must(&restore);
@@ -211,14 +211,14 @@ fn a_running_backup_keeps_its_location_and_is_not_forgotten() {
     }
     let forget = format!("backup forget {} archive", first.plain_address(0));
     tools.run(&forget).require_refusal("is running");
-    backup.stop();
+    assert!(backup.shut_down());
     tools.must(&forget);
     assert_eq!(first.node(0).info("journal0"), "");
 
     // The second deployment takes the location over.
     let _heir = tools.record(stranger, "--dir other --upload-every 100ms");
-    backup.restart();
-    await_that("the first backup keeps out", || backup.log().contains("another deployment writes to"));
+    backup.spawn();
+    backup.await_log("another deployment writes to");
 }
 
 /// Backups are kept for years, so the files of this test must never be made anew.
@@ -284,13 +284,13 @@ fn a_backup_needs_no_copy_after_its_source_has_changed_its_history_twice() {
     let options = ["--appendonly", "yes", "--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "999"];
     let mut source = Server::start(&options);
     let mut backup = tools.record(source.address(), QUICK);
-    backup.stop();
+    assert!(backup.shut_down());
     for _ in 0..2 {
         source.restart();
         source.await_info("loading", "0");
         source.ask("INCR count");
     }
-    backup.restart();
+    backup.spawn();
     tools.await_upload();
     assert_eq!(source.figure("sync_full"), 0);
     assert!(tools.must("backup restore archive --dry-run").contains("2 later writes"));

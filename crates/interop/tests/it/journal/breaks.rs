@@ -1,7 +1,7 @@
 //! Backups whose source or target is no longer what it was.
 
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::{Hosts, Server, await_that, side_by_side, signal, tests};
+use quorate_interop::{Hosts, Server, await_that, side_by_side, tests};
 
 use super::tools::{QUICK, Tools};
 
@@ -12,8 +12,8 @@ fn the_last_instant_before_a_break_outlasts_the_spool_and_retention() {
     lost.order("MSET a 1 b 2");
     tools.must(&format!("backup take {} archive", lost.address()));
     let mut backup = tools.record(heir.address(), &format!("{QUICK} --full-every 1s --keep 1s"));
-    await_that("a journal is deleted", || backup.log().contains("Deleted the journal"));
-    backup.stop();
+    backup.await_log("Deleted the journal");
+    assert!(backup.shut_down());
 
     let list = tools.json("backup list archive");
     assert_eq!(list["breaks"].as_array().map(Vec::len), Some(1), "{list}");
@@ -59,7 +59,7 @@ fn a_backup_stays_with_its_primary_when_a_stranger_gets_the_address_of_a_replica
     for _ in 0..2 {
         tools.await_upload();
     }
-    backup.stop();
+    assert!(backup.shut_down());
     tools.must(&format!("backup restore archive {}", target.address()));
     assert_eq!(target.ask("MGET ours theirs"), "[1 nil]");
 }
@@ -95,7 +95,7 @@ fn an_undo_takes_no_older_flush_and_adds_none() {
     let backup = tools.record(server.address(), QUICK);
     server.order("SET pilot 1; FLUSHALL; SET order paid");
     tools.await_upload();
-    signal(backup.pid(), "-STOP");
+    backup.signal("-STOP");
     server.order("FLUSHALL");
     let restore = format!("backup restore archive {} --before-flush", server.address());
     let refusal = tools.run(&restore);
@@ -105,7 +105,7 @@ fn an_undo_takes_no_older_flush_and_adds_none() {
     let said = tools.must(&format!("backup restore archive {} --before-flush", other.address()));
     assert!(said.contains("may lack the latest flush"), "{said}");
 
-    signal(backup.pid(), "-CONT");
+    backup.signal("-CONT");
     tools.await_upload();
     tools.must(&restore);
     assert_eq!(server.ask("MGET pilot order"), "[nil paid]");
@@ -133,7 +133,7 @@ fn lose_source_after_flush(full_every: Option<&str>, copies: u64) {
     let mut backup = tools.record(source.address(), QUICK);
     source.order("FLUSHALL");
     if let Some(time) = full_every {
-        backup.stop();
+        assert!(backup.shut_down());
         backup = tools.record(source.address(), &format!("--dir second --upload-every 100ms --full-every {time}"));
     } else {
         tools.await_upload();
@@ -141,7 +141,7 @@ fn lose_source_after_flush(full_every: Option<&str>, copies: u64) {
     source.restart();
     await_that("the journals have copied the new server", || source.figure("sync_full") >= copies);
     tools.await_upload();
-    backup.stop();
+    assert!(backup.shut_down());
     let list = tools.json("backup list archive");
     assert_eq!(list["breaks"].as_array().map(Vec::len), Some(1), "{list}");
     tools.must(&format!("backup restore archive {} --before-flush", target.address()));
@@ -154,7 +154,7 @@ fn a_restore_names_the_instant_before_a_flush_that_the_backup_may_have_missed() 
     let [source, target] = [(); 2].map(|()| Server::start(&["--repl-backlog-size", "16kb"]));
     let mut backup = tools.record(source.address(), QUICK);
     assert_eq!(source.ask("SET a old; FLUSHALL; SET a new"), "OK; OK; OK");
-    backup.stop();
+    assert!(backup.shut_down());
     let dry_run = "backup restore archive --before-flush --dry-run";
     let said = tools.must(dry_run);
     assert!(!said.contains("Warning") && said.contains("To undo a later one, leave --before-flush out"), "{said}");
@@ -164,7 +164,7 @@ fn a_restore_names_the_instant_before_a_flush_that_the_backup_may_have_missed() 
         source.figure("repl_backlog_first_byte_offset") > offset + 1
     });
     source.order("FLUSHALL");
-    backup.restart();
+    backup.spawn();
     tools.await_upload();
     let said = tools.must(dry_run);
     let advice = said.split("--before-flush by ").nth(1).expect(&said).lines().next().unwrap();

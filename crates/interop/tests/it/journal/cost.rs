@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_interop::idle::cpu;
-use quorate_interop::{Make, Ran, Server, await_that, is_measurement, median, memory_of, peers, skip_unless};
+use quorate_interop::{Make, Ran, Server, await_that, is_measurement, median, peers, skip_unless};
 
 use super::bank::Layout::Spread;
 use super::bank::{Bank, audit};
@@ -68,8 +68,8 @@ fn a_recorder_keeps_up_in_bounded_memory_and_costs_its_source_what_a_replica_doe
         await_that("the replica has caught up", || offset(&replica) >= offset(&replicated));
         ratios.push(with_recorder.div_duration_f64(with_replica));
     }
-    let peak = memory_of(backup.pid(), "VmHWM") >> 20;
-    backup.stop();
+    let peak = backup.peak_memory() >> 20;
+    assert!(backup.shut_down());
     let rate = median(rates);
     let ratio = median(ratios);
     println!("{rate:.0} writes a second in {peak} MiB; the source needs {ratio:.2} times its time with a replica");

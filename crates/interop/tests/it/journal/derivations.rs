@@ -74,7 +74,7 @@ fn a_restore_and_a_standby_of_any_shape_equal_the_source_after_drawn_commands_be
             });
             site::move_some_slots(moving_site, &mut rng);
         });
-        pair.links[rng.below(2) as usize].restart();
+        pair.links[rng.below(2) as usize].spawn();
     }
     pair.await_source();
     await_equal(&pair.sites[0], &pair.sites[1]);

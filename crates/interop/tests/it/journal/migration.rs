@@ -12,7 +12,7 @@ use quorate_interop::{Hosts, Make, Ran, Server, Talk, await_that, free_port, sho
 
 use super::bank::{Bank, Layout, audit, require, router};
 use super::site::{self, await_equal};
-use super::tools::{Service, Tools};
+use super::tools::Tools;
 use super::{now, size};
 use crate::tls::deployments::form;
 
@@ -28,7 +28,7 @@ pub(super) const LIBRARY: &str = "#!lua name=late\nredis.register_function('late
 
 /// A link that copies from old servers.
 struct Migration {
-    link: Service,
+    link: Server,
     address: String,
     tools: Tools,
 }
@@ -99,7 +99,7 @@ fn migrate(servers: &mut Hosts, clients: &Directory, layout: Layout, await_succe
     let kept = audit(clients, layout);
     migration.order("switch");
     migration.order("end");
-    assert!(migration.link.wait());
+    assert!(migration.link.await_end());
     let present = audit(&site::directory(&target), layout);
     require(&present, transfers.iter().filter(|transfer| kept.contains(&transfer.id)), "the target");
     await_equal(servers, &target);
@@ -151,7 +151,7 @@ fn a_migration_reports_a_late_copy_and_a_late_function() {
     migration.order("switch --to");
     migration.link.kill();
     old.restart();
-    migration.link.restart();
+    migration.link.spawn();
     migration.await_problem("may have taken writes");
     assert_eq!(old.connect().ask_words(&["FUNCTION", "LOAD", LIBRARY]), "late");
     migration.await_problem("servers have taken writes");
@@ -218,7 +218,7 @@ fn a_migration_keeps_its_target_and_tells_a_late_deletion_from_an_expiry() {
     migration.link.kill();
     Migration::launch(other.address(), new.address()).await_problem("has not written");
 
-    migration.link.restart();
+    migration.link.spawn();
     migration.await_health();
     old.order("SET brief 1 PX 1500");
     migration.order("switch --to");

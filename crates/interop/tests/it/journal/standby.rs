@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_interop::delay::Network;
 use quorate_interop::{
-    Hosts, Make, Talk as _, await_data, await_that, free_port, is_measurement, pause, side_by_side, signal,
+    Hosts, Make, Server, Talk as _, await_data, await_that, free_port, is_measurement, localhost, pause, side_by_side,
 };
 use serde_json::Value;
 
@@ -13,7 +13,7 @@ use super::bank::Layout::Spread;
 use super::bank::{Bank, Transfer, audit, entry, require};
 use super::migration::LIBRARY;
 use super::site::{self, await_equal};
-use super::tools::{Service, Tools};
+use super::tools::Tools;
 use super::{drawn, now, size};
 use crate::cluster::move_slots;
 
@@ -21,7 +21,7 @@ const ONE_WAY: Duration = Duration::from_millis(50);
 
 /// Site 0 begins as the source.
 pub(super) struct Pair {
-    pub(super) links: [Service; 2],
+    pub(super) links: [Server; 2],
     pub(super) sites: Vec<Hosts>,
     addresses: [SocketAddr; 2],
     network: Network,
@@ -32,7 +32,7 @@ impl Pair {
     fn start(sites: Vec<Hosts>, delay: Duration) -> Pair {
         let tools = Tools::new();
         let network = Network::with_delay(delay);
-        let addresses = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
+        let addresses = [(); 2].map(|()| localhost(free_port()));
         let links = [(0, ""), (1, " --standby")].map(|(at, role)| {
             let servers = sites[at].node(0).address();
             let own = addresses[at];
@@ -112,7 +112,7 @@ fn follow_through_faults(shards: usize) {
         match kind {
             0 => site::kill_primary(&mut pair.sites[*at], &mut rng),
             1 => site::move_some_slots(&pair.sites[*at], &mut rng),
-            _ => pair.links[*at].restart(),
+            _ => pair.links[*at].spawn(),
         }
     }
     bank.go_on(20);
@@ -160,7 +160,7 @@ fn a_promotion_leaves_no_half_transfer_and_the_old_site_sets_the_rest_aside() {
 
         pair.network.set_cut(false);
         if loss == 1 {
-            pair.links[old].restart();
+            pair.links[old].spawn();
         }
         let saved = pair.await_fence(old);
         for transfer in &transfers {
@@ -182,7 +182,7 @@ fn switch(pair: &mut Pair, old: usize, disturb: impl FnOnce(&mut Pair)) -> [Vec<
     banks[0].go_on(20);
     let mut order = pair.tools.start(&pair.line("switch", 1 - old));
     disturb(pair);
-    let has_succeeded = order.wait();
+    let has_succeeded = order.await_end();
     // A kill before the decision leaves the old source as it was.
     if pair.await_source() == old {
         assert!(!has_succeeded, "{}", order.log());
@@ -213,7 +213,7 @@ fn a_switch_loses_nothing_and_never_opens_both_sites_whichever_link_dies_at_whic
         let before = taken(&pair);
         switch(&mut pair, old, |pair| {
             await_that("the switch takes its step", || taken(pair) > before);
-            pair.links[victim].restart();
+            pair.links[victim].spawn();
         });
     }
     assert_eq!(pair.copies(), 3);
@@ -279,7 +279,7 @@ fn a_fenced_site_counts_as_down_sets_deletions_but_no_expiry_aside_and_loses_its
     assert_eq!(pair.sites[0].node(0).ask("SET expired 1 PX 1; SET deleted 1; DEL deleted"), "OK; OK; 1");
     pair.sites[0].node(0).await_info("expired_keys", "1");
     pair.tools.must(&pair.line("promote --yes", 1));
-    pair.links[0].restart();
+    pair.links[0].spawn();
     await_that("the servers know the new term", || pair.sites[0].node(0).info("journal0").contains("term=2"));
     let saved = pair.await_fence(0);
     assert_eq!(["expired", "deleted"].map(|key| saved.matches(key).count()), [1, 2], "{saved}");
@@ -299,7 +299,7 @@ fn a_link_without_its_directory_replaces_only_keys_of_its_own_source() {
     pair.sites[0].connect(0).order("SET last copy");
     pair.await_source();
     pair.lose_directory(1);
-    pair.links[1].restart();
+    pair.links[1].spawn();
     pair.await_source();
 
     for at in 0..2 {
@@ -308,7 +308,7 @@ fn a_link_without_its_directory_replaces_only_keys_of_its_own_source() {
     // Its snapshot has the record of the site, but not the key.
     pair.sites[0][0].restart_as(Make::Ours, &["--databases", "16"]);
     for link in &mut pair.links {
-        link.restart();
+        link.spawn();
     }
     pair.await_status(1, "problem", "lacks writes");
     pair.tools.must(&pair.line("promote --yes --partial", 1));
@@ -336,15 +336,15 @@ fn a_cloned_link_waits_and_a_replaced_one_opens_nothing() {
     let peer = pair.addresses[1];
     let clone = pair.tools.start(&format!("link serve {} --dir clone --listen {own} --peer {peer}", east.address()));
     pair.await_status(1, "other", "source");
-    pair.links[0].restart();
-    await_that("the clone waits", || clone.log().contains("another process is the link"));
+    pair.links[0].spawn();
+    clone.await_log("another process is the link");
     pair.await_source();
     pair.tools.must(&pair.line("switch --to", 1));
 
-    signal(pair.links[0].pid(), "-STOP");
+    pair.links[0].signal("-STOP");
     await_that("the clone takes over", || pair.tools.json(&format!("link status {own}"))["role"] == "standby");
-    signal(pair.links[0].pid(), "-CONT");
-    await_that("the first link gives up", || pair.links[0].log().contains("has taken charge"));
+    pair.links[0].signal("-CONT");
+    pair.links[0].await_log("has taken charge");
     assert!(east.ask("INCR invoice").starts_with("READONLY"));
     assert_eq!(west.ask("INCR invoice"), "1");
 }
@@ -356,9 +356,9 @@ fn a_waiting_link_does_not_revive_one_that_has_ended() {
     let peer = pair.addresses[1];
     let line = format!("link serve {} --dir spare --listen 127.0.0.1:{} --peer {peer}", east.address(), free_port());
     let spare = pair.tools.start(&line);
-    await_that("it waits", || spare.log().contains("another process is the link"));
+    spare.await_log("another process is the link");
     pair.tools.must(&pair.line("end", 0));
-    await_that("it sees the end", || spare.log().contains("no longer know the link"));
+    spare.await_log("no longer know the link");
     assert!(!east.ask("INFO replication").contains("journal0"));
 }
 
@@ -368,7 +368,7 @@ fn a_standby_is_promoted_although_its_link_cannot_write_its_directory() {
     pair.links[0].kill();
     std::fs::create_dir(pair.tools.path("site-1/link-state.new")).unwrap();
     pair.tools.must(&pair.line("promote --yes", 1));
-    pair.links[1].restart();
+    pair.links[1].spawn();
     await_that("the next process finds the role", || pair.status(1)["role"] == "source");
     assert_eq!(pair.sites[1].node(0).ask("INCR invoice"), "1");
 }
@@ -418,7 +418,7 @@ fn a_standby_keeps_its_keys_at_a_break_and_stays_closed_after_a_restart() {
     pair.links[0].kill();
     pair.sites[0][0].restart_as(Make::Ours, &["--databases", "16"]);
     pair.sites[0].node(0).order("MSET new 1 newer 2");
-    pair.links[0].restart();
+    pair.links[0].spawn();
     await_that("the standby says why it waits", || {
         assert_eq!(pair.sites[1].node(0).ask("MGET old new"), "[1 nil]");
         pair.status(1)["problem"].to_string().contains("rejoin follows the source")
@@ -434,7 +434,7 @@ fn a_standby_keeps_its_keys_at_a_break_and_stays_closed_after_a_restart() {
     pair.sites[1][0].restart_as(Make::Ours, &["--databases", "16"]);
     assert!(pair.sites[1].node(0).ask("SET stray 1").starts_with("READONLY"));
     assert!(pair.sites[1].node(0).ask("GET new").starts_with("LOADING"));
-    pair.links[1].restart();
+    pair.links[1].spawn();
     await_data("the standby has its keys again", || pair.sites[1].node(0).ask("MGET old new") == "[nil 1]");
 }
 
@@ -449,7 +449,7 @@ fn slots_that_leave_a_shard_while_the_link_is_down_are_no_break() {
     move_slots(giver, slots[0], slots[slots.len() - 1], taker);
     assert!(giver.own_slots().is_empty());
     giver.signal("-STOP");
-    pair.links[0].restart();
+    pair.links[0].spawn();
     pair.await_source();
     assert_eq!(pair.sites[1].node(0).ask("MGET a b c"), "[1 2 3]");
 }
@@ -475,7 +475,7 @@ fn the_old_site_sets_only_its_late_functions_and_users_aside() {
     assert_eq!(east.ask("ACL SETUSER late on >secret; FUNCTION DELETE answers"), "OK; OK");
     pair.tools.must(&pair.line("promote --yes", 1));
     west.order("ACL SETUSER app >newer");
-    pair.links[0].restart();
+    pair.links[0].spawn();
     await_that("the old link knows", || pair.status(0)["role"] == "fenced");
     let files = pair.tools.files("site-0/set-aside");
     let (removals, writes): (Vec<_>, Vec<_>) =
@@ -510,20 +510,20 @@ fn a_link_with_an_old_or_empty_directory_takes_its_role_from_its_servers() {
         link.kill();
     }
     std::fs::write(&state_file, old_state).unwrap();
-    pair.links[0].restart();
+    pair.links[0].spawn();
     await_that("the link is the standby again", || {
         assert!(pair.sites[0].node(0).ask("SET split 1").starts_with("READONLY"));
         pair.status(0)["role"] == "standby"
     });
 
     std::fs::remove_dir_all(pair.tools.path("site-1")).unwrap();
-    pair.links[1].restart();
+    pair.links[1].spawn();
     assert_eq!(pair.await_source(), 1);
     assert_eq!(pair.sites[0].node(0).ask("GET a"), "1");
 }
 
 /// Makes a server look as if it had never met the link.
-fn forget_link(server: &quorate_interop::Server) {
+fn forget_link(server: &Server) {
     let entry = server.info("journal0");
     assert_eq!(server.ask(&format!("JOURNAL FORGET {}", entry.split(['=', ',']).nth(1).unwrap())), "1");
 }
@@ -541,7 +541,7 @@ fn promote_after_loss_of_directory(loses_record: bool) {
     }
     pair.sites[0].node(0).order("SET late 1");
     pair.tools.must(&pair.line("promote --yes", 1));
-    pair.links[0].restart();
+    pair.links[0].spawn();
     pair.await_status(0, "problem", "has all keys");
     pair.tools.run(&pair.line("promote --yes", 0)).require(1, "To return without a loss");
     let snapshot = &pair.tools.files("site-0/set-aside")[0];
@@ -580,7 +580,7 @@ fn a_replaced_site_that_returns_is_fenced_and_not_taken_for_the_peer() {
     .map(|line| pair.tools.start(&line));
     await_that("the new site follows", || pair.tools.run(&format!("link status {north}")).is_ok());
     pair.tools.must(&format!("link switch --to {north}"));
-    pair.links[0].restart();
+    pair.links[0].spawn();
     pair.sites[0].node(0).await_info("journal_read_only", "1");
     heir.node(0).order("SET next 1");
     await_data("the standby goes on", || pair.sites[1].node(0).ask("GET next") == "1");
@@ -593,7 +593,7 @@ fn a_fenced_site_is_promoted_when_the_other_one_is_lost_too_and_a_rebuilt_one_fo
     pair.tools.must(&pair.line("promote --yes", 1));
     pair.sites[0].node(0).await_info("journal_read_only", "1");
     pair.lose_directory(1);
-    pair.links[0].restart();
+    pair.links[0].spawn();
     pair.await_status(0, "problem", "promote here");
     assert!(pair.tools.must(&pair.line("promote --yes", 0)).contains("lacks all writes"));
     pair.sites[0].node(0).order("SET a 1");

@@ -1,12 +1,12 @@
 //! Runs the commands of the manual in a directory of their own.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Command;
 
-use quorate_interop::{Process, Ran, await_that, quorate, signal};
+use quorate_interop::{Ran, Server, await_that, binary, quorate};
 use serde_json::Value;
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::TempDir;
 
 use super::now;
 
@@ -37,14 +37,8 @@ impl Tools {
         files
     }
 
-    fn command(&self, line: &str) -> Command {
-        let mut command = quorate(line);
-        command.current_dir(&self.directory).envs(self.environment.clone());
-        command
-    }
-
     pub(super) fn run(&self, line: &str) -> Ran {
-        Ran::of(&mut self.command(line))
+        Ran::of(quorate(line).current_dir(&self.directory).envs(self.environment.clone()))
     }
 
     /// All that a command has printed, which must succeed.
@@ -76,53 +70,19 @@ impl Tools {
 
     /// Starts a backup with these options, and waits for its first upload.
     #[track_caller]
-    pub(super) fn record(&self, source: SocketAddr, options: &str) -> Service {
+    pub(super) fn record(&self, source: SocketAddr, options: &str) -> Server {
         let backup = self.start(&format!("backup run {source} {} {options}", self.location));
         self.await_upload();
         backup
     }
 
-    pub(super) fn start(&self, line: &str) -> Service {
-        let mut service = Service { process: None, command: self.command(line), log: NamedTempFile::new().unwrap() };
-        service.restart();
-        service
-    }
-}
-
-/// A command that runs in the background.
-pub(super) struct Service {
-    process: Option<Process>,
-    command: Command,
-    log: NamedTempFile,
-}
-
-impl Service {
-    pub(super) fn pid(&self) -> u32 {
-        self.process.as_ref().unwrap().id()
-    }
-
-    /// All that it has printed since its first start.
-    pub(super) fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap()
-    }
-
-    pub(super) fn kill(&mut self) {
-        self.process = None;
-    }
-
-    pub(super) fn restart(&mut self) {
-        self.kill();
-        self.process = Some(Process::logged(&mut self.command, self.log.path().to_owned()));
-    }
-
-    /// Waits for its end. Returns whether it has succeeded.
-    pub(super) fn wait(&mut self) -> bool {
-        self.process.as_mut().unwrap().await_end() == Some(0)
-    }
-
-    #[track_caller]
-    pub(super) fn stop(&mut self) {
-        signal(self.pid(), "-TERM");
-        assert!(self.wait(), "it fails after SIGTERM");
+    /// Starts a command in the background. [`Server::spawn`] starts it again.
+    pub(super) fn start(&self, line: &str) -> Server {
+        let mut words = Vec::from(["env", "-u", "REDISCLI_AUTH", "-u", "QUORATE_AUTH", "-C"].map(OsString::from));
+        words.push(self.directory.path().into());
+        words.extend(self.environment.iter().map(|(name, value)| format!("{name}={value}").into()));
+        words.push(binary());
+        words.extend(line.split_whitespace().map(OsString::from));
+        Server::background(words)
     }
 }
