@@ -3,7 +3,7 @@
 mod balance;
 mod bus;
 mod create;
-mod databases;
+pub(crate) mod databases;
 mod held_writes;
 mod isolation;
 mod join;
@@ -21,7 +21,7 @@ mod year;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_client::Reply;
+use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::cluster::{EVEN, addresses, ask_any, lone, start_all};
 use quorate_interop::peers::has_program;
@@ -29,6 +29,8 @@ use quorate_interop::{Hosts, Make, Ran, Server, TIMEOUT, Talk, assert_in_time, a
 
 const MIXED: [Make; 6] = [Ours, Redis, Ours, Redis, Ours, Redis];
 const KEYS: usize = 300;
+/// The slot of the tag `{b}`, which the first of up to three primaries owns.
+pub(crate) const SLOT: u16 = 3300;
 /// Nodes of Redis tell much of their news only with a heartbeat, which is due after half of the node timeout.
 pub(crate) const QUICK_GOSSIP: [&str; 2] = ["--cluster-node-timeout", "5000"];
 
@@ -58,7 +60,7 @@ pub(crate) fn form(makes: &[Make], options: &[&str]) -> Option<Hosts> {
 }
 
 /// Writes keys, and waits until all replicas of the three primaries have them.
-fn filled(nodes: Hosts) -> Hosts {
+pub(crate) fn filled(nodes: Hosts) -> Hosts {
     nodes.node(0).write_keys(0..KEYS);
     let count = || nodes.running().map(Server::key_count).sum::<usize>();
     await_data("the replicas have the keys", || count() == KEYS * nodes.len() / 3);
@@ -71,6 +73,13 @@ pub(crate) fn order_all<'s>(nodes: impl IntoIterator<Item = &'s Server>, request
     for node in nodes {
         node.order(requests);
     }
+}
+
+/// Loads a library with one function of the same name, which returns `result`.
+#[track_caller]
+pub(crate) fn load_function(client: &mut Client, name: &str, result: u32) {
+    let library = format!("#!lua name={name}\nredis.register_function('{name}', function() return {result} end)");
+    assert_eq!(client.ask_words(&["FUNCTION", "LOAD", &library]), name);
 }
 
 /// Moves a range of slots as a whole. It repeats the order, because a migration fails while a node is not ready.
@@ -96,7 +105,7 @@ pub(crate) fn await_clean_check(node: &Server) {
     });
 }
 
-fn has_all_keys(nodes: &Hosts) -> bool {
+pub(crate) fn has_all_keys(nodes: &Hosts) -> bool {
     (0..KEYS).map(|number| format!("key:{number}")).all(|key| ask_any(nodes.running(), &format!("GET {key}")) == key)
 }
 

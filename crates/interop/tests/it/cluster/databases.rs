@@ -7,12 +7,18 @@ use quorate_interop::cluster::shares;
 use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_data, await_that, cluster, side_by_side, tests, tool};
 use quorate_stdx::Rng;
 
-/// The slot of the tag `{b}`, which the first node owns.
-const SLOT: u16 = 3300;
+use super::SLOT;
+
 const DATABASES: u64 = 4;
 
 fn start(make: Make, databases: &str) -> Option<Server> {
     cluster::start(make, &["--cluster-databases", databases])
+}
+
+/// Two primaries with these numbers of databases.
+pub(crate) fn two_shards(make: Make, databases: [&str; 2]) -> Option<[Server; 2]> {
+    let started = databases.into_iter().map(|count| start(make, count)).collect::<Option<_>>()?;
+    Hosts::join(started, &shares(2)).servers.try_into().ok()
 }
 
 fn connect(node: &Server, db: u64) -> Client {
@@ -101,7 +107,7 @@ tests! {
 
 #[test]
 fn no_request_uses_two_databases_while_its_slot_moves_key_by_key() {
-    let nodes = Hosts::join([(); 2].map(|()| start(Make::Ours, "2").unwrap()).into(), &shares(2));
+    let nodes = two_shards(Make::Ours, ["2", "2"]).unwrap();
     let mut client = nodes[0].connect();
     client.order(&format!("SET {{b}}key zero; CLUSTER SETSLOT {SLOT} MIGRATING {}; MULTI", nodes[1].id()));
     assert_eq!(client.ask("SELECT 1; INCR {b}key"), "QUEUED; QUEUED");
@@ -131,7 +137,7 @@ fn an_import_or_a_migration_keeps_the_databases_or_changes_nothing() {
         assert_eq!(connect(&source, db).ask(&format!("SET {key} {db}")), "OK");
     }
     let import = |databases: [&str; 2]| {
-        let nodes = Hosts::join(databases.map(|databases| start(Make::Ours, databases).unwrap()).into(), &shares(2));
+        let nodes = two_shards(Make::Ours, databases).unwrap();
         let said = tool(&format!("cluster import {} --from {} --yes", nodes[0].address(), source.address())).said();
         (nodes, said)
     };

@@ -12,9 +12,7 @@ use quorate_interop::{
 };
 use quorate_stdx::Rng;
 
-use super::order_all;
-
-const KEYS: usize = 50;
+use super::{KEYS, filled, order_all};
 
 fn count_known(node: &Server) -> usize {
     node.cluster_info("cluster_known_nodes").parse().unwrap()
@@ -145,10 +143,7 @@ fn a_node_joins_only_with_the_secret_unless_it_can_know_none() {
 #[test]
 fn one_command_recovers_a_cluster_that_has_lost_its_majority() {
     let options = "--cluster-node-timeout 1000 --cluster-allow-reads-when-down yes --network-threads 1";
-    let mut nodes = Hosts::form(3, 1, &options.split(' ').collect::<Vec<_>>());
-    nodes[0].write_keys(0..KEYS);
-    let count_keys = |index: usize| nodes[index].key_count();
-    await_data("the replicas have all keys", || (0..3).all(|index| count_keys(index) == count_keys(index + 3)));
+    let mut nodes = filled(Hosts::form(3, 1, &options.split(' ').collect::<Vec<_>>()));
 
     // The first shard loses its replica, too.
     drop((nodes.remove(3), nodes.drain(..2)));

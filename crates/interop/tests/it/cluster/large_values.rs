@@ -7,6 +7,8 @@ use quorate_interop::cluster::slot;
 use quorate_interop::{Hosts, Server, Talk, Traffic, await_that, is_measurement, size, tool};
 use quorate_stdx::Rng;
 
+use super::load_function;
+
 /// The node that has the keys `{t}...`, and the other one.
 fn source_and_target(options: &str) -> [Server; 2] {
     let mut cluster =
@@ -118,8 +120,7 @@ fn values_above_the_limit_of_an_argument_move_while_clients_change_them() {
 fn functions_move_with_a_slot_and_a_script_loses_no_write_to_a_key_that_it_does_not_declare() {
     let [source, target] = source_and_target("");
     for (node, name, result) in [(&source, "a", 1), (&source, "b", 2), (&target, "b", 3)] {
-        let library = format!("#!lua name={name}\nredis.register_function('{name}', function() return {result} end)");
-        node.connect().call(&["FUNCTION", "LOAD", &library]).unwrap();
+        load_function(&mut node.connect(), name, result);
     }
     let mut client = source.connect();
     let mut count = move || client.ask("EVAL return(redis.call('INCR','{t}count')) 0").parse::<u64>().ok();

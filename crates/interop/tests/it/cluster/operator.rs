@@ -10,7 +10,7 @@ use quorate_interop::{
 };
 use serde_json::Value;
 
-use super::{QUICK_GOSSIP, order_all};
+use super::{QUICK_GOSSIP, load_function, order_all};
 
 const KEYS: usize = 500;
 
@@ -128,8 +128,7 @@ fn real_nodes_are_managed_alike() {
 #[test]
 fn slots_and_functions_move_between_our_node_and_a_real_one_key_by_key() {
     let Some(nodes) = form(&[Ours, Redis, Ours], 0) else { return };
-    let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
-    assert_eq!(nodes[0].ask_words(&["FUNCTION", "LOAD", library]), "lib");
+    load_function(&mut nodes[0].connect(), "one", 1);
     for (from, to, how) in [(0, 1, "key by key"), (1, 2, "key by key"), (2, 0, "as a whole")] {
         run(&nodes, &format!("reshard @0 --from @{from} --to @{to} --slots 100 --yes")).require(0, how);
         assert_eq!(nodes[1].ask("FCALL one 0"), "1");

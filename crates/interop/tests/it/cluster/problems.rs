@@ -2,6 +2,8 @@
 
 use quorate_interop::{Hosts, Talk, await_that};
 
+use super::load_function;
+
 const ALONE: &str = "--cluster-shards 1 --cluster-replicas 0";
 
 #[track_caller]
@@ -30,8 +32,7 @@ fn status_warns_of_idle_nodes_and_of_differences_between_nodes() {
     let mut cluster = Hosts::joined(2, "--cluster-shards 2 --cluster-replicas 0");
     cluster.start_with(2, "--maxmemory-policy allkeys-lru");
     assert_eq!(cluster[1].ask("ACL SETUSER reports"), "OK");
-    let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
-    assert_eq!(cluster[1].ask_words(&["FUNCTION", "LOAD", library]), "lib");
+    load_function(&mut cluster[1].connect(), "one", 1);
     for text in ["is idle", "has other users", "has other functions", "has maxmemory-policy 'allkeys-lru'"] {
         await_text(&cluster, 0, "status @", text);
     }

@@ -5,10 +5,8 @@ use quorate_interop::cluster::keys_in;
 use quorate_interop::harness::fault::Fault;
 use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, shown, side_by_side};
 
-use super::{line_of, order_all};
+use super::{SLOT, line_of, order_all};
 
-/// The slot of `{b}`, which the first of three primaries owns.
-const SLOT: u16 = 3300;
 const KEYS: [&str; 4] = ["{b}1", "{b}2", "{b}3", "{b}4"];
 
 /// Reads a key as a client that asks this node first.

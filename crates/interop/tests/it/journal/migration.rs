@@ -14,6 +14,7 @@ use super::bank::{Bank, Layout, audit, require, router};
 use super::site::{self, await_equal};
 use super::tools::Tools;
 use super::{now, size};
+use crate::cluster::load_function;
 use crate::tls::deployments::form;
 
 /// Changes that the source doesn't replicate, each with its reversal and the words in which `verify` reports it.
@@ -23,8 +24,6 @@ const PLANTS: [(&str, &str, &str); 4] = [
     ("'DEL', KEYS[1]", "'SET', KEYS[1], 'value'", "is not at the source"),
     ("'COPY', KEYS[1], '{planted}2'", "'DEL', '{planted}2'", "is missing"),
 ];
-
-pub(super) const LIBRARY: &str = "#!lua name=late\nredis.register_function('late', function() return 7 end)";
 
 /// A link that copies from old servers.
 struct Migration {
@@ -153,7 +152,7 @@ fn a_migration_reports_a_late_copy_and_a_late_function() {
     old.restart();
     migration.link.spawn();
     migration.await_problem("may have taken writes");
-    assert_eq!(old.connect().ask_words(&["FUNCTION", "LOAD", LIBRARY]), "late");
+    load_function(&mut old.connect(), "late", 7);
     migration.await_problem("servers have taken writes");
     migration.order("end");
     for file in migration.tools.files("link/set-aside") {

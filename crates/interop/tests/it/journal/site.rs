@@ -6,7 +6,7 @@ use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::{Hosts, Server, Talk as _, await_data, dataset};
 use quorate_stdx::Rng;
 
-use crate::cluster::move_slots;
+use crate::cluster::{load_function, move_slots};
 
 /// One shard is a server outside of a cluster, which has an append-only file in place of replicas.
 pub(super) fn start(shards: usize, replicas: usize) -> Hosts {
@@ -26,8 +26,7 @@ pub(super) fn filled(shards: usize, replicas: usize) -> Hosts {
     let site = start(shards, replicas);
     let mut client = site.connect(0);
     dataset::fill(&mut client, 100, 1).unwrap();
-    let library = "#!lua name=answers\nredis.register_function('answer', function() return 42 end)";
-    assert_eq!(client.ask_words(&["FUNCTION", "LOAD", library]), "answers");
+    load_function(&mut client, "answer", 42);
     client.order("ACL SETUSER app on >password ~app:* +get");
     site
 }

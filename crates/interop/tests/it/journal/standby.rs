@@ -11,11 +11,10 @@ use serde_json::Value;
 
 use super::bank::Layout::Spread;
 use super::bank::{Bank, Transfer, audit, entry, require};
-use super::migration::LIBRARY;
 use super::site::{self, await_equal};
 use super::tools::Tools;
 use super::{drawn, now, size};
-use crate::cluster::move_slots;
+use crate::cluster::{load_function, move_slots};
 
 const ONE_WAY: Duration = Duration::from_millis(50);
 
@@ -471,8 +470,8 @@ fn the_old_site_sets_only_its_late_functions_and_users_aside() {
     let mut pair = Pair::start(vec![site::filled(1, 0), site::start(1, 0)], Duration::ZERO);
     pair.links[0].kill();
     let [mut east, mut west] = [0, 1].map(|at| pair.sites[at].connect(0));
-    assert_eq!(east.ask_words(&["FUNCTION", "LOAD", LIBRARY]), "late");
-    assert_eq!(east.ask("ACL SETUSER late on >secret; FUNCTION DELETE answers"), "OK; OK");
+    load_function(&mut east, "late", 7);
+    assert_eq!(east.ask("ACL SETUSER late on >secret; FUNCTION DELETE answer"), "OK; OK");
     pair.tools.must(&pair.line("promote --yes", 1));
     west.order("ACL SETUSER app >newer");
     pair.links[0].spawn();
@@ -482,7 +481,7 @@ fn the_old_site_sets_only_its_late_functions_and_users_aside() {
         files.iter().partition(|file| file.to_string_lossy().contains("deleted-or-lost"));
     pair.tools.must(&format!("set-aside replay {} {}", writes[0].display(), pair.sites[1].plain_address(0)));
     assert_eq!(west.ask("FCALL late 0; FCALL answer 0; AUTH late secret; AUTH app newer"), "7; 42; OK; OK");
-    assert!(pair.tools.must(&format!("set-aside show {}", removals[0].display())).contains(r#""DELETE" "answers""#));
+    assert!(pair.tools.must(&format!("set-aside show {}", removals[0].display())).contains(r#""DELETE" "answer""#));
 }
 
 #[test]

@@ -10,6 +10,8 @@ use quorate_interop::{
     skip_unless,
 };
 
+use crate::cluster::{filled, has_all_keys};
+
 /// Forms a cluster in which the first three nodes have a third of the slots each. A further node follows the one three places before
 /// it. `options` are those of the first nodes. `None` if a server is not installed.
 fn form(makes: &[Make], options: &[&str]) -> Option<Hosts> {
@@ -34,19 +36,11 @@ fn clients_learn_the_addresses_that_valkey_nodes_announce_for_them() {
 #[test]
 fn replicas_of_each_make_take_over_from_primaries_of_the_other() {
     side_by_side([Make::Valkey, Make::Redis86], |newer| {
-        let Some(mut nodes) = form(&[newer, Ours, newer, Ours, newer], &[]) else { return };
-        // These keys belong to the first two nodes, which have a replica of the other make each.
-        let keys = ["b", "c"];
-        for (node, key) in nodes.iter().zip(keys) {
-            node.order(&format!("SET {key} kept"));
-        }
-        await_data("the replicas have the keys", || {
-            nodes[3..].iter().all(|node| node.is_linked() && node.ask("DBSIZE") == "1")
-        });
-        for (index, key) in keys.iter().enumerate() {
-            nodes[index].kill();
-            nodes[index + 3].await_info("role", "master");
-            await_data("the new primary has the key", || nodes[index + 3].ask(&format!("GET {key}")) == "kept");
+        let Some(mut nodes) = form(&[newer, Ours, newer, Ours, newer, Ours], &[]).map(filled) else { return };
+        for primary in 0..2 {
+            nodes.kill(primary);
+            nodes[primary + 3].await_info("role", "master");
+            await_data("the cluster has all keys", || has_all_keys(&nodes));
         }
     });
 }

@@ -1,23 +1,13 @@
 //! Tests that a migration which fails loses no data, and that nothing is dropped without a word.
 
-use quorate_interop::cluster::lone;
-use quorate_interop::{Hosts, Make, Server, Talk, assert_contains, await_data, await_that, cluster, tool};
+use quorate_interop::cluster::{lone, shares};
+use quorate_interop::{Hosts, Make, Server, Talk, assert_contains, await_data, await_that, tool};
 
-/// The slot of the tag `{b}`.
-const SLOT: u16 = 3300;
+use crate::cluster::SLOT;
+use crate::cluster::databases::two_shards;
 
 fn is_stuck(replica: &Server) -> bool {
     replica.ask("INFO replication").contains("master_link_error:")
-}
-
-/// A cluster of two primaries with these options. The first owns [`SLOT`].
-fn form(make: Make, options: [&[&str]; 2]) -> Option<[Server; 2]> {
-    let started = options.into_iter().map(|options| cluster::start(make, options)).collect::<Option<_>>()?;
-    Hosts::join(started, &["0 8000", "8001 16383"]).servers.try_into().ok()
-}
-
-fn valkey_with_databases(counts: [&str; 2]) -> Option<[Server; 2]> {
-    form(Make::Valkey, [&["--cluster-databases", counts[0]], &["--cluster-databases", counts[1]]])
 }
 
 #[test]
@@ -51,7 +41,7 @@ fn sentinels_promote_the_complete_replica_and_not_the_stuck_one_with_the_better_
 
 #[test]
 fn fix_moves_the_keys_of_all_databases_of_a_valkey_cluster() {
-    let Some([from, to]) = valkey_with_databases(["4", "4"]) else { return };
+    let Some([from, to]) = two_shards(Make::Valkey, ["4", "4"]) else { return };
     for db in [0, 1, 3] {
         from.order(&format!("SELECT {db}; SET {{b}}key {db}"));
     }
@@ -66,7 +56,7 @@ fn fix_moves_the_keys_of_all_databases_of_a_valkey_cluster() {
 
 #[test]
 fn no_key_moves_to_a_node_that_lacks_one_of_the_databases() {
-    let Some([from, to]) = valkey_with_databases(["4", "1"]) else { return };
+    let Some([from, to]) = two_shards(Make::Valkey, ["4", "1"]) else { return };
     from.order("SET {b}key value; SELECT 1; SET {b}key value");
     from.open_slot(SLOT, &to);
     let fix = tool(&format!("cluster fix {} --yes", from.address()));
@@ -76,19 +66,20 @@ fn no_key_moves_to_a_node_that_lacks_one_of_the_databases() {
 
 #[test]
 fn replicas_follow_both_sides_of_an_atomic_slot_migration_of_redis() {
-    let Some([from, to]) = form(Make::Redis88, [&[], &[]]) else { return };
+    let Some(nodes) = Hosts::mixed(&[Make::Redis88; 2], &shares(2), &[]) else { return };
+    let [from, to] = &nodes[..] else { unreachable!() };
     from.ask("MSET {b}1 1 {b}2 2; XADD {b}stream IDMP p 1 * a b; HSETEX {b}hash EX 9999 FIELDS 1 a b; SET c 1");
-    let replicas = [&from, &to].map(|primary| {
+    let replicas = [from, to].map(|primary| {
         let replica = lone(&[]);
         tool(&format!("cluster add-node {} {1} --replica-of {1}", replica.address(), primary.address())).must();
         replica.await_link();
         replica
     });
-    for (target, counts) in [(&to, ["1", "4"]), (&from, ["5", "0"])] {
+    for (target, counts) in [(to, ["1", "4"]), (from, ["5", "0"])] {
         let import = format!("CLUSTER MIGRATION IMPORT {SLOT} {SLOT}");
         await_that("the import begins", || !target.ask(&import).starts_with("ERR"));
         await_data("the keys have moved on the primaries and their replicas", || {
-            [[&from, &to], replicas.each_ref()].iter().all(|nodes| nodes.map(|node| node.ask("DBSIZE")) == counts)
+            [[from, to], replicas.each_ref()].iter().all(|nodes| nodes.map(|node| node.ask("DBSIZE")) == counts)
         });
     }
     for replica in &replicas {
@@ -147,7 +138,7 @@ fn the_check_tells_an_old_call_from_a_present_one() {
 
 #[test]
 fn the_check_examines_every_node_of_a_cluster() {
-    let Some([first, second]) = valkey_with_databases(["2", "2"]) else { return };
+    let Some([first, second]) = two_shards(Make::Valkey, ["2", "2"]) else { return };
     first.order("SELECT 1; SET {b} 1");
     first.open_slot(SLOT, &second);
     check(&second, "--json", 0, &["slot 3300 is being moved", "'cluster-databases' above 1"]);

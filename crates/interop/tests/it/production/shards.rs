@@ -6,6 +6,7 @@ use quorate_stdx::Slots;
 use quorate_stdx::codec::Wire as _;
 
 use crate::client_port::spanning::sum;
+use crate::cluster::SLOT;
 
 /// The keys `b`, `c` and `a` are on the first, the second and the third shard, and have the value 0.
 fn durable_shards(options: &[&str]) -> (Hosts, Server) {
@@ -18,6 +19,12 @@ fn durable_shards(options: &[&str]) -> (Hosts, Server) {
 /// A client of a host, and one of the proxy.
 fn clients(nodes: &Hosts, proxy: &Server) -> [Client; 2] {
     [nodes.connect(0), proxy.connect()]
+}
+
+/// The reply must end with a list that has one value `count` times.
+fn assert_same(reply: &str, count: usize) {
+    let values = Vec::from_iter(reply.rsplit('[').next().unwrap().trim_end_matches(']').split(' '));
+    assert_eq!(values, vec![values[0]; count], "{reply}");
 }
 
 #[test]
@@ -43,11 +50,7 @@ fn a_read_on_several_shards_shows_one_instant_also_while_a_slot_moves() {
     let (nodes, proxy) = durable_shards(&[]);
     let mut writer = nodes.connect(1);
     await_that("all shards take writes", || writer.ask("MSET a 0 b 0 c 0 d 0") == "OK");
-    let read = |reader: &mut Client| {
-        let reply = reader.ask("MGET a b c d");
-        let values = Vec::from_iter(reply.trim_matches(['[', ']']).split(' '));
-        assert_eq!(values, [values[0]; 4]);
-    };
+    let read = |reader: &mut Client| assert_same(&reader.ask("MGET a b c d"), 4);
     Traffic::repeating((0..3).flat_map(|_| clients(&nodes, &proxy)), read, |_| {
         // The slot of `d` is on the third shard at first.
         let targets = [1, 2].map(|node| nodes.id(node));
@@ -145,12 +148,8 @@ fn simple_transactions_need_no_coordinator_and_have_one_time() {
 #[test]
 fn transactions_with_and_without_a_coordinator_are_isolated_and_starve_no_request() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
-    let assert_whole = |reply: String| {
-        let values = Vec::from_iter(reply.rsplit('[').next().unwrap().trim_end_matches(']').split(' '));
-        assert_eq!(values, [values[0]; 3], "{reply}");
-    };
     let write = |(writer, tags): &mut (Client, &str)| {
-        assert_whole(writer.ask(&format!("MULTI; INCR a{tags}; INCR b{tags}; INCR c{tags}; EXEC")));
+        assert_same(&writer.ask(&format!("MULTI; INCR a{tags}; INCR b{tags}; INCR c{tags}; EXEC")), 3);
     };
     Traffic::repeating((0..2).flat_map(|_| clients(&nodes, &proxy)).zip(["", "1", "2", "3"]), write, |_| {
         let script = "EVAL return{redis.call('INCR','c'),redis.call('INCR','b'),redis.call('INCR','a')} 0";
@@ -158,7 +157,7 @@ fn transactions_with_and_without_a_coordinator_are_isolated_and_starve_no_reques
             ["MGET a b c", script, "MULTI; INCR c; INCR b; INCR a; EXEC", "MULTI; GET c; GET b; GET a; EXEC"];
         let mut client = nodes.connect(1);
         for request in requests.iter().cycle().take(80) {
-            assert_whole(client.ask(request));
+            assert_same(&client.ask(request), 3);
         }
         assert_eq!(nodes.connect(0).ask("SORT none BY weight*"), "[]");
     });
@@ -187,8 +186,7 @@ fn a_switch_of_the_sites_waits_for_a_prepared_share() {
     let [mut reader, mut writer] = clients(&nodes, &proxy);
     prepare_only(&nodes, &mut writer);
     let mut link = nodes.node(0).connect();
-    let slot_of_b = 3300;
-    let slots = Slots::from_iter([slot_of_b]).encode();
+    let slots = Slots::from_iter([SLOT]).encode();
     link.push(&[&b"JOURNAL"[..], b"APPLY", &slots, b"OPEN", b"1:0"]);
     link.flush().unwrap();
     nodes.signal(THIRD_REPLICA, "CONT");
