@@ -68,6 +68,7 @@ fn the_target_can_ask_for_slots_as_in_redis() {
 #[test]
 fn what_slots_hold_goes_with_them_and_nothing_stays() {
     let cluster = Hosts::form(3, 1, &[]);
+    what_operators_must_not_ask_for_is_refused_in_valkeys_words(&cluster);
     let before = fill(&cluster);
     cluster[0].migrate_slots(0, 5000, &cluster[1]);
     await_state(&cluster[0], "success");
@@ -87,9 +88,7 @@ fn what_slots_hold_goes_with_them_and_nothing_stays() {
     before.require_at(&[cluster.node(0).address()]);
 }
 
-#[test]
-fn what_operators_must_not_ask_for_is_refused_in_valkeys_words() {
-    let cluster = Hosts::form(3, 1, &[]);
+fn what_operators_must_not_ask_for_is_refused_in_valkeys_words(cluster: &Hosts) {
     let [zero, one, two] = [0, 1, 2].map(|host| cluster.id(host));
     let nobody = "a".repeat(40);
     for (node, ranges, target, error) in [

@@ -315,15 +315,6 @@ fn a_link_without_its_directory_replaces_only_keys_of_its_own_source() {
 }
 
 #[test]
-fn a_switch_closes_the_subscribers_of_the_former_source() {
-    let pair = Pair::of([1, 1], Duration::ZERO);
-    let mut subscriber = pair.sites[0].connect(0);
-    subscriber.ask("SUBSCRIBE news");
-    pair.tools.must(&pair.line("switch --to", 1));
-    assert_eq!(subscriber.hear(), "closed");
-}
-
-#[test]
 fn a_cloned_link_waits_and_a_replaced_one_opens_nothing() {
     let mut pair = Pair::of([1, 1], Duration::ZERO);
     pair.links[0].kill();
@@ -498,11 +489,14 @@ fn a_removed_standby_has_the_last_write_whichever_link_ends_first() {
 }
 
 #[test]
-fn a_link_with_an_old_or_empty_directory_takes_its_role_from_its_servers() {
+fn a_switch_closes_subscribers_and_a_link_with_an_old_or_empty_directory_takes_its_role_from_its_servers() {
     let mut pair = Pair::of([1, 1], Duration::ZERO);
     let state_file = pair.tools.path("site-0/link-state");
     let old_state = std::fs::read(&state_file).unwrap();
+    let mut subscriber = pair.sites[0].connect(0);
+    subscriber.ask("SUBSCRIBE news");
     pair.tools.must(&pair.line("switch --to", 1));
+    assert_eq!(subscriber.hear(), "closed");
     pair.sites[1].node(0).order("SET a 1");
     await_that("the servers know the new term", || pair.sites[0].node(0).info("journal0").contains("term=2"));
     for link in &mut pair.links {

@@ -142,7 +142,15 @@ fn simple_transactions_need_no_coordinator_and_have_one_time() {
         }
         assert_eq!(sum(&nodes, "txn_tried_commands"), before);
         assert!(client.ask("MSET a 1 b").starts_with("ERR wrong number"));
+        one_selector_must_allow_all_keys_of_a_command(&mut client);
     }
+}
+
+fn one_selector_must_allow_all_keys_of_a_command(client: &mut Client) {
+    client.order("MSET a 0 b 0");
+    client.ask_words(&["ACL", "SETUSER", "two", "on", ">secret", "+multi", "+exec", "(~a +@all)", "(~b +@all)"]);
+    assert_eq!(client.ask("AUTH two secret; GET a; GET b"), "OK; 0; 0");
+    client.converse(&[("MSET a 1 b 1", "NOPERM*"), ("MGET a b", "NOPERM*")]);
 }
 
 #[test]
@@ -285,19 +293,6 @@ fn a_transaction_that_waits_for_a_slow_shard_keeps_no_key_of_another_one_locked(
     nodes.signal(THIRD_REPLICA, "CONT");
     let expected = if writer.hear() == "OK" { "[1 1]" } else { "[0 0]" };
     assert_eq!(reader.ask("MGET a b"), expected);
-}
-
-#[test]
-fn one_selector_must_allow_all_keys_of_a_command_on_several_shards() {
-    let (nodes, proxy) = durable_shards(&CAUSAL);
-    for mut client in clients(&nodes, &proxy) {
-        await_that("it reaches all shards", || client.ask("MSET a 0 b 0; MGET a b") == "OK; [0 0]");
-        client.ask_words(&["ACL", "SETUSER", "two", "on", ">secret", "+multi", "+exec", "(~a +@all)", "(~b +@all)"]);
-        assert_eq!(client.ask("AUTH two secret; GET a; GET b"), "OK; 0; 0");
-        for request in ["MSET a 1 b 1", "MGET a b"] {
-            assert!(client.ask(request).starts_with("NOPERM"), "{request}");
-        }
-    }
 }
 
 #[test]
