@@ -1,8 +1,6 @@
 //! Migrates to Quorate and back while clients write: one server, with Sentinels, a cluster node by node, and slots. The
 //! other side is Redis 7.0, 8.6 or 8.8, or Valkey 9.1. At the end, every key must have its value, and no write may be
 //! missing.
-//!
-//! `MIGRATION_SCALE` multiplies the data and the number of slots that move (default: 1).
 
 use std::net::SocketAddr;
 
@@ -11,13 +9,9 @@ use quorate_interop::Make::{Ours, Redis, Redis86, Redis88, Valkey};
 use quorate_interop::cluster::{slot, start_all};
 use quorate_interop::sentinels::NAME;
 use quorate_interop::specimens::{Finder, Specimens};
-use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, cluster, pause, setting, tests, tool};
+use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, cluster, pause, tests, tool};
 
 use crate::cluster::QUICK_GOSSIP;
-
-fn scale() -> u32 {
-    setting("MIGRATION_SCALE", 1) as u32
-}
 
 fn addresses(servers: &[Server]) -> Vec<SocketAddr> {
     servers.iter().map(Server::address).collect()
@@ -30,7 +24,7 @@ fn tags(name: &str, count: u32) -> Vec<String> {
 }
 
 fn fill(servers: &[SocketAddr], make: Make, large: u32) -> Specimens {
-    Specimens::write(servers, make, &tags("data", 10 * scale()), large)
+    Specimens::write(servers, make, &tags("data", 10), large)
 }
 
 const WRITERS: u32 = 2;
@@ -203,7 +197,7 @@ fn migrate_slots(make: Make) {
     let how = if make == Valkey { "as a whole" } else { "key by key" };
     let rounds = under_writes(&known, Switch::Servers, |await_writes| {
         // A weight of 1.1 moves 352 slots to our node, and equal weights move them back.
-        let weight = format!("--weight {}={}", known[2], 1.0 + 0.1 * f64::from(scale()));
+        let weight = format!("--weight {}=1.1", known[2]);
         await_writes();
         for more in [&*weight, ""] {
             let told = tool(&format!("cluster rebalance {} --yes {more}", known[0])).must();
