@@ -184,7 +184,7 @@ fn paused(mode: &str) -> Vec<Server> {
 }
 
 /// No file can replace a directory, so each snapshot fails, as on a full disk.
-fn full_disk(stops_writes: &str) -> Vec<Server> {
+pub(super) fn full_disk(stops_writes: &str) -> Vec<Server> {
     let server = server(&format!("dbfilename taken.rdb\nstop-writes-on-bgsave-error {stops_writes}"));
     std::fs::create_dir(server.file().with_file_name("taken.rdb")).unwrap();
     assert!(server.call(&["CONFIG", "SET", "save", "3600 1"]).is_some());

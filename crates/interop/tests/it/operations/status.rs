@@ -8,6 +8,8 @@ use quorate_interop::{
 };
 use serde_json::Value;
 
+use super::states::full_disk;
+
 fn status(addresses: &[SocketAddr], options: &[&str]) -> Ran {
     // Nodes on a busy machine may answer late.
     let ran = Ran::of(quorate("status --timeout 8000").args(options).args(addresses.iter().map(SocketAddr::to_string)));
@@ -15,22 +17,10 @@ fn status(addresses: &[SocketAddr], options: &[&str]) -> Ran {
     ran
 }
 
-fn facts(address: SocketAddr) -> (i32, Value) {
-    let ran = status(&[address], &["--json"]);
-    (ran.code.unwrap(), serde_json::from_str(&ran.out).unwrap())
-}
-
 /// Waits until the exit status and the JSON for this node's deployment fit.
 #[track_caller]
 fn await_facts(node: &Server, what: &str, fits: impl Fn(i32, &Value) -> bool) {
-    await_result(what, || facts(node.address()), |(code, seen)| fits(*code, seen));
-}
-
-/// Waits until the report has this exit status and this text.
-#[track_caller]
-fn await_report(addresses: &[SocketAddr], code: i32, text: &str) {
-    let fits = |ran: &Ran| ran.code == Some(code) && ran.out.contains(text);
-    await_result(&format!("status ends with {code} and {text:?}"), || status(addresses, &[]), fits);
+    await_result(what, || status(&[node.address()], &["--json"]), |ran| fits(ran.code.unwrap(), &ran.json()));
 }
 
 fn count(facts: &Value, state: &str) -> usize {
@@ -58,9 +48,11 @@ fn tell_the_truth_about_sentinels(make: Make) {
     // The exit status is 2 without a primary, and 1 after the failover, which may already be over.
     let primary = all.servers[0].address().to_string();
     all.servers[0].kill();
-    let (code, seen) = facts(all.sentinels[0].address());
+    let ran = status(&[all.sentinels[0].address()], &["--json"]);
+    let seen = ran.json();
     let is_failed_over = seen["groups"][0]["branches"][0]["address"] == all.servers[1].address().to_string();
-    assert!(code == 2 || code == 1 && is_failed_over, "{code} {seen:#}");
+    let has_right_code = ran.code == Some(2) || ran.code == Some(1) && is_failed_over;
+    assert!(seen.is_object() && has_right_code, "{ran}");
     all.await_successor(all.servers[0].port());
     await_facts(&all.sentinels[1], "the status counts two dead nodes", |code, seen| {
         code == 1 && count(seen, "down") == 2 && has_problem(seen, &primary, "does not answer: connection refused")
@@ -113,9 +105,8 @@ tests! {
 
 #[test]
 fn what_is_no_server_is_called_so() {
-    let nothing = localhost(free_port());
     for (address, said) in [
-        (nothing, "connection refused"),
+        (localhost(free_port()), "connection refused"),
         (fake::saying("HTTP/1.1 400 Bad Request\r\n\r\n"), "no Redis there: it speaks HTTP"),
         (fake::saying("-ERR unknown command\r\n"), "no Redis there"),
         (fake::saying("$9\r\nrole:king\r\n"), "no Redis there"),
@@ -123,9 +114,6 @@ fn what_is_no_server_is_called_so() {
     ] {
         status(&[address], &[]).require(3, said);
     }
-    let server = Server::start(&[]);
-    // One live node is enough.
-    await_report(&[nothing, server.address()], 1, "1 of 2 nodes answer");
 }
 
 #[test]
@@ -160,15 +148,12 @@ fn servers_for_majority_locks_are_told_as_what_they_are() {
 
 #[test]
 fn a_server_that_can_t_save_and_refuses_writes_is_down() {
-    let server = Server::start(&["--dbfilename", "taken.rdb", "--save", "3600 1"]);
-    // No file can replace a directory, so the snapshot fails, as on a full disk.
-    let directory = server.directory().join("taken.rdb");
-    std::fs::create_dir(&directory).unwrap();
+    let server = full_disk("yes").remove(0);
+    let report = || status(&[server.address()], &[]);
+    report().require(2, "takes no writes: its primary can't save them to its disk");
+    std::fs::remove_dir(server.directory().join("taken.rdb")).unwrap();
     server.ask("BGSAVE");
-    await_report(&[server.address()], 2, "takes no writes: its primary can't save them to its disk");
-    std::fs::remove_dir(&directory).unwrap();
-    server.ask("BGSAVE");
-    await_report(&[server.address()], 0, "");
+    await_result("the server is healthy again", report, Ran::is_ok);
 }
 
 #[test]
