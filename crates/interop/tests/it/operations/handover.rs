@@ -31,11 +31,17 @@ fn sentinel_of(primary: &Server, make: Make, lines: &str) -> Server {
     let id = format!("{:040x}", primary.port());
     let text = format!("sentinel myid {id}\nsentinel monitor mymaster 127.0.0.1 {} 1\n{lines}", primary.port());
     let sentinel = Server::sentinel(make, &text);
-    let replicas: usize = primary.info("connected_slaves").parse().unwrap();
-    await_that("the Sentinel knows the replicas", || {
-        sentinel.ask("SENTINEL REPLICAS mymaster").matches("master-link-status ok").count() == replicas
-    });
+    await_sentinels(std::slice::from_ref(&sentinel), primary.figure("connected_slaves") as usize, Server::ask);
     sentinel
+}
+
+/// Waits until each Sentinel knows all others, and this number of linked replicas.
+fn await_sentinels(sentinels: &[Server], replicas: usize, ask: impl Fn(&Server, &str) -> String) {
+    let is_ready = |sentinel| {
+        ask(sentinel, "SENTINEL REPLICAS mymaster").matches("master-link-status ok").count() == replicas
+            && ask(sentinel, "SENTINEL CKQUORUM mymaster").starts_with(&format!("OK {}", sentinels.len()))
+    };
+    await_that("the Sentinels know the replicas and each other", || sentinels.iter().all(is_ready));
 }
 
 fn tool(address: impl std::fmt::Display, within: u32) -> Command {

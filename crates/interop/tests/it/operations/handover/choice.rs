@@ -27,39 +27,31 @@ fn the_priorities_of_replicas_decide() {
 }
 
 #[test]
-fn the_tool_asks_sentinels_or_a_cluster_and_fails_without_a_server() {
-    let all = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 3], "").unwrap();
-    try_hand_over(&all[0], 60).require(0, "SENTINEL FAILOVER mymaster");
-    assert_eq!(all.await_successor(all[0].port()), 1);
-    let mut nodes = Hosts::of_make(Make::Ours, &EVEN).unwrap();
-    try_hand_over(&nodes[0], 60).require(0, "CLUSTER FAILOVER");
-    assert_eq!(nodes[0].info("role"), "slave");
-    nodes.kill(0);
-    try_hand_over(&nodes[0], 60).require(1, "connection refused");
-}
-
-#[test]
 fn a_sentinel_knows_a_priority_that_has_just_changed() {
     let [primary, usual] = pair("");
     let preferred = replica_of(&primary, "replica-priority 1");
     let _sentinel = sentinel_of(&primary, Make::Ours, "");
     preferred.order("CONFIG SET replica-priority 0");
-    hand_over(&primary);
+    try_hand_over(&primary, 60).require(0, "SENTINEL FAILOVER mymaster");
     assert!(usual.is_primary());
 }
 
 #[test]
-fn a_replica_of_a_cluster_that_must_not_fail_over_is_not_asked() {
-    let nodes = Hosts::of_make(Make::Ours, &["0 16383"]).unwrap();
-    nodes[1].order("CONFIG SET cluster-replica-no-failover yes");
+fn the_tool_asks_only_a_replica_of_a_cluster_that_may_fail_over_and_fails_without_a_server() {
+    let mut nodes = Hosts::of_make(Make::Ours, &EVEN).unwrap();
+    nodes[3].order("CONFIG SET cluster-replica-no-failover yes");
     await_that("the primary knows it", || nodes[0].ask("CLUSTER NODES").contains("nofailover"));
     try_hand_over(&nodes[0], 60).require(1, "cluster-replica-no-failover");
+    try_hand_over(&nodes[1], 60).require(0, "CLUSTER FAILOVER");
+    assert_eq!(nodes[1].info("role"), "slave");
+    nodes.kill(1);
+    try_hand_over(&nodes[1], 60).require(1, "connection refused");
 
     // As `del-node` leaves it.
-    nodes[1].order("CLUSTER RESET SOFT");
-    assert_eq!(nodes[1].ask("GET b"), format!("MOVED 3300 {}", nodes[0].address()));
-    nodes[1].order("CLUSTER ADDSLOTS 1");
-    assert!(nodes[1].ask("GET b").starts_with("CLUSTERDOWN"));
+    nodes[3].order("CLUSTER RESET SOFT");
+    assert_eq!(nodes[3].ask("GET b"), format!("MOVED 3300 {}", nodes[0].address()));
+    nodes[3].order("CLUSTER ADDSLOTS 1");
+    assert!(nodes[3].ask("GET b").starts_with("CLUSTERDOWN"));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quorate_interop::delay::distant_server;
 use quorate_interop::{Make, Server, Talk, await_that, is_measurement, pause, side_by_side, size};
 
-use super::SERVER;
+use super::{SERVER, await_sentinels};
 
 /// The number of writes of one client in this time.
 fn writes(server: &Server, time: Duration) -> usize {
@@ -35,13 +35,7 @@ fn play(millis: u64) {
         Server::sentinel(Make::Ours, &format!("{lines}\nsentinel down-after-milliseconds mymaster 3000"))
     };
     let sentinels = [1, 2, 3].map(start);
-    await_that("the Sentinels know the replica and each other", || {
-        let knows = |sentinel: &Server| {
-            let said = sentinel.ask("SENTINEL REPLICAS mymaster; SENTINEL CKQUORUM mymaster");
-            said.contains("master-link-status ok") && said.contains("OK 3")
-        };
-        sentinels.iter().all(knows)
-    });
+    await_sentinels(&sentinels, 1, Server::ask);
     await_that("all Sentinels confirm the primary", || primary.info("tenure_monitors") == "3");
     let term: u64 = primary.info("lease_term_ms").parse().unwrap();
     assert!((3 * millis..=3000).contains(&term), "a term of {term} ms");

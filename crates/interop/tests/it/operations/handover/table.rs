@@ -13,7 +13,7 @@ use quorate_interop::{
     Make, Ran, Server, TIMEOUT, await_that, free_port, is_redis_installed, side_by_side, skip_unless, tests,
 };
 
-use super::{SERVER, tool};
+use super::{SERVER, await_sentinels, tool};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
@@ -178,12 +178,7 @@ fn start_sentinels(cell: Cell, authority: &Authority, primary: &Node) -> Vec<Ser
         Server::sentinel(make, &(lines + if cell.has(RIGHTS) { USERS_OF_SENTINELS } else { "" }))
     };
     let sentinels: Vec<Server> = (0..3).map(start).collect();
-    await_that("the Sentinels know the replicas and each other", || {
-        sentinels.iter().all(|sentinel| {
-            cell.ask(sentinel, "SENTINEL REPLICAS mymaster").matches("master-link-status ok").count() == 2
-                && cell.ask(sentinel, "SENTINEL CKQUORUM mymaster").starts_with("OK 3")
-        })
-    });
+    await_sentinels(&sentinels, 2, |sentinel, line| cell.ask(sentinel, line));
     sentinels
 }
 
