@@ -48,21 +48,15 @@ tests! {
     a_real_sentinel_and_a_real_server_take_part_over_tls => fail_over(Redis);
 }
 
-/// Forms a cluster that encrypts all connections between its nodes, and returns each with its TLS port. The first ones get `slots`,
-/// and all others follow the last of these. Nodes of a make that is not installed are left out.
+/// Like [`Hosts::mixed`], for a cluster that encrypts all connections between its nodes. Returns each with its TLS port. Nodes of a
+/// make that is not installed are left out.
 pub(crate) fn form(authority: &Authority, makes: &[Make], slots: &[&str]) -> Vec<(Server, u16)> {
     let start = |make: &Make| {
         let options = format!("--cluster-enabled yes --cluster-port {} --tls-cluster yes", free_port());
         authority.start(*make, &Vec::from_iter(options.split(' ').chain(["--tls-replication", "yes"])))
     };
-    let (mut primaries, ports): (Vec<_>, Vec<_>) = makes.iter().filter_map(start).unzip();
-    let replicas = primaries.split_off(slots.len());
-    let mut nodes = Hosts::join(primaries, slots);
-    for replica in replicas {
-        replica.meet(&nodes[0]);
-        replica.replicate(&nodes[slots.len() - 1]);
-        nodes.push(replica);
-    }
+    let (servers, ports): (Vec<_>, Vec<_>) = makes.iter().filter_map(start).unzip();
+    let nodes = Hosts::join(servers, slots);
     nodes.await_agreement();
     nodes.servers.into_iter().zip(ports).collect()
 }
@@ -70,7 +64,7 @@ pub(crate) fn form(authority: &Authority, makes: &[Make], slots: &[&str]) -> Vec
 #[test]
 fn a_cluster_whose_bus_is_encrypted_works_and_tells_each_client_the_ports_of_its_kind() {
     let authority = Authority::with_both();
-    let nodes = form(&authority, &[Ours, Ours, Ours, Redis], &["0 9999", "10000 16383"]);
+    let nodes = form(&authority, &[Ours, Ours, Ours, Ours, Redis], &["0 9999", "10000 15999", "16000 16383"]);
     let [(first, entry), (second, tls), ..] = &nodes[..] else { unreachable!() };
     let plain = second.port();
     let mut encrypted = authority.connect(*entry).unwrap();
@@ -86,7 +80,7 @@ fn a_cluster_whose_bus_is_encrypted_works_and_tells_each_client_the_ports_of_its
     // One of the shards has no replica.
     let status = run("status");
     status.require(1, &format!("127.0.0.1:{tls}"));
-    status.require(1, "degraded: 4 nodes");
+    status.require(1, "degraded: 5 nodes");
     second.connect().fill(100, (0..500).map(|number| format!("SET {{a}}{number} {number}")));
     second.migrate_slots(15495, 15495, first);
     await_data("the slot has moved", || first.ask("CLUSTER COUNTKEYSINSLOT 15495") == "500");
