@@ -9,8 +9,8 @@ use quorate_interop::cluster::lone;
 use quorate_interop::prometheus::{POLL, Prometheus};
 use quorate_interop::pseudo_terminal::PseudoTerminal;
 use quorate_interop::{
-    Hosts, Process, Server, Talk, alerts, assert_in_time, await_that, binary, free_port, http, peers, quorate,
-    repository, skip_unless,
+    Hosts, Process, Ran, Server, Talk, alerts, assert_in_time, await_result, await_that, binary, free_port, http,
+    peers, quorate, repository, skip_unless,
 };
 
 use super::operator::{await_output, run, shell, written, written_for_cli};
@@ -57,10 +57,8 @@ fn page(shop: &Hosts, host: usize, path: &str) -> String {
 
 #[track_caller]
 fn await_report(shop: &Hosts, code: i32, text: &str, firing: &[&str]) {
-    await_that(&format!("the status says '{text}'"), || {
-        let status = shop.status();
-        status.code == Some(code) && status.out.contains(text)
-    });
+    let fits = |status: &Ran| status.code == Some(code) && status.out.contains(text);
+    await_result(&format!("the status says '{text}'"), || shop.status(), fits);
     await_that(&format!("the alerts {firing:?} fire"), || {
         let scrapes = HOSTS.map(|host| (host.to_string(), Some(page(shop, host, "/metrics"))));
         let is_critical = false;
@@ -157,17 +155,6 @@ fn with_one_of_three_hosts_down_no_other_may_stop() {
 }
 
 #[test]
-fn a_full_proxy_is_a_problem() {
-    let shop = Hosts::unencrypted();
-    let proxy = shop.proxy("--max-clients 2");
-    let clients = [(); 2].map(|()| proxy.log_in(&shop.password()));
-    await_that("status names it", || run(&shop, "quorate status shop").out.contains("Raise its --max-clients"));
-    run(&shop, "quorate status shop").require(1, "Not every proxy serves applications");
-    drop(clients);
-    await_output(&shop, "quorate status shop", "nothing is wrong");
-}
-
-#[test]
 fn a_store_is_down_until_the_host_with_its_first_data_has_started() {
     let old = Server::start(&[]);
     old.order("SET a 1; SAVE");
@@ -188,8 +175,15 @@ fn a_proxy_listens_at_the_port_that_init_has_named() {
 }
 
 #[test]
-fn a_store_that_rejects_each_write_is_down() {
+fn a_full_proxy_is_a_problem_and_a_store_that_rejects_each_write_is_down() {
     let Some(shop) = Hosts::store("") else { return };
+    let proxy = shop.proxy("--max-clients 2");
+    let clients = [(); 2].map(|()| proxy.log_in(&shop.password()));
+    await_that("status names it", || run(&shop, "quorate status shop").out.contains("Raise its --max-clients"));
+    run(&shop, "quorate status shop").require(1, "Not every proxy serves applications");
+    drop(clients);
+    await_output(&shop, "quorate status shop", "nothing is wrong");
+
     for (setting, error, problem) in [
         ("maxmemory 1", "OOM", "Writes that need memory fail"),
         ("maxmemory-policy volatile-lru", "OOM", "has no key to evict"),
@@ -215,10 +209,8 @@ fn a_backup_follows_a_new_password_and_a_deleted_node_is_no_outage() {
 
     let [_, _, replica] = shop.roles();
     run(&shop, &format!("quorate cluster del-node shop #.{replica}")).must();
-    await_that("the deployment is only degraded", || {
-        let status = run(&shop, "quorate status shop");
-        status.code == Some(1) && status.out.contains("is in no cluster")
-    });
+    let is_degraded = |status: &Ran| status.code == Some(1) && status.out.contains("is in no cluster");
+    await_result("the deployment is only degraded", || run(&shop, "quorate status shop"), is_degraded);
 }
 
 #[test]
