@@ -90,7 +90,7 @@ impl Dashboard {
         self.await_state(text, |state| state["problems"].to_string().contains(text));
     }
 
-    /// Waits until the deployment is healthy, and so many nodes answer.
+    /// Waits until the deployment is healthy, and `count` nodes answer.
     pub fn await_healthy(&self, count: usize) {
         self.await_state("all nodes are healthy", |state| state["verdict"] == "healthy" && count_up(state) == count);
     }
@@ -120,6 +120,13 @@ pub fn count_up(state: &Value) -> usize {
 
 /// Steps on the dashboard's page. Those that wait panic after 90 s.
 impl Browser {
+    /// Like [`Dashboard::watch`] for one node, and opens the page.
+    pub fn watch(&self, address: SocketAddr, options: &[&str]) -> Dashboard {
+        let dashboard = Dashboard::watch(&[address], options);
+        self.open(&dashboard.url());
+        dashboard
+    }
+
     /// Waits for an element, and clicks it.
     pub fn click(&self, selector: &str) {
         self.await_that(&format!("const found = document.querySelector({selector:?}); found?.click(); return !!found"));
@@ -140,13 +147,16 @@ impl Browser {
         self.run(&format!("const field = {field}; field.value = {}; field.form.requestSubmit()", json!(value)));
     }
 
-    /// Waits until a script returns a true value on a phone, and then in the window. Saves a picture of each.
+    /// Waits until the page fits the width and a script returns a true value: on a phone, and then in the window. Saves a picture
+    /// of each.
     pub fn await_at_both_widths(&self, script: &str, picture: &str) {
+        let script =
+            format!("const page = document.documentElement; if (page.scrollWidth <= page.clientWidth) {{ {script} }}");
         self.emulate_phone();
-        self.await_that(script);
+        self.await_that(&script);
         self.save_picture(&format!("{picture}-phone.png"));
         self.end_emulation();
-        self.await_that(script);
+        self.await_that(&script);
         self.save_picture(&format!("{picture}.png"));
     }
 

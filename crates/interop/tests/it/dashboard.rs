@@ -17,7 +17,6 @@ use quorate_interop::browser::Browser;
 use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::{shares, slot};
 use quorate_interop::dashboard::{Dashboard, TOKEN};
-use quorate_interop::sentinels::NAME;
 use quorate_interop::{
     Hosts, Make, Server, Talk, assert_contains, await_result, await_that, fake, free_port, localhost, tests,
 };
@@ -50,8 +49,7 @@ fn follow_a_cluster(make: Make) {
     let Some(browser) = Browser::start(1440, 1100) else { return };
     let Some(mut nodes) = Hosts::of_make(make, &UNEVEN) else { return };
     nodes[0].write_keys(0..300);
-    let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
-    browser.open(&dashboard.url());
+    let dashboard = browser.watch(nodes[0].address(), &["--actions"]);
     browser.await_count("#table tbody tr", 6);
     browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
     browser.await_count("#copies .host", 6);
@@ -151,7 +149,7 @@ fn strangers_can_neither_read_nor_act() {
     }
 }
 
-/// A cluster of fake nodes, whose first ones are dead. So many real ones would need the machine for themselves.
+/// A cluster of fake nodes, whose first ones are dead. Eighteen or more real nodes would need the machine for themselves.
 struct Played {
     ports: Vec<u16>,
     shard_size: usize,
@@ -227,8 +225,7 @@ fn info_of_redis(cluster: &Played, own: usize) -> String {
 fn two_hundred_nodes_are_drawn_fast_enough() {
     let Some(browser) = Browser::start_animated(1440, 1100) else { return };
     let cluster = Played::start(100, 2, info_of_redis);
-    let dashboard = Dashboard::watch(&[localhost(cluster.ports[0])], &[]);
-    browser.open(&dashboard.url());
+    let _dashboard = browser.watch(localhost(cluster.ports[0]), &[]);
     browser.await_count("#copies .host", 200);
     browser.await_count("#table tbody tr", 200);
     browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
@@ -260,8 +257,7 @@ fn hostile_names_are_text() {
         ),
     };
     fake::serve(listener, move |words, caller| caller.send_bulk(&answer(words)));
-    let dashboard = Dashboard::watch(&[address], &[]);
-    browser.open(&dashboard.url());
+    let _dashboard = browser.watch(address, &[]);
     browser.await_that("return document.querySelectorAll('#table tbody tr').length >= 2");
     browser.await_that("return document.body.textContent.includes('<img/src=x')");
     for row in 0..2 {
@@ -359,19 +355,4 @@ fn slots_move_in_a_cluster_that_is_watched_over_tls() {
     let nodes = crate::tls::deployments::form(&authority, &[Make::Ours; 3], &UNEVEN);
     let addresses = Vec::from_iter(nodes.iter().map(|(_, tls)| localhost(*tls)));
     rebalance(&addresses, &Vec::from_iter(authority.flags().split(' ')), "as a whole");
-}
-
-#[test]
-fn a_deployment_that_vanishes_and_returns_is_followed() {
-    let Some(mut all) = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 2], "") else { return };
-    let dashboard = Dashboard::watch(&[all.servers[0].address()], &[]);
-    dashboard.await_healthy(4);
-    dashboard.await_state("the Sentinels are found", |state| state["groups"][0]["name"] == NAME);
-    for server in all.servers.iter_mut().chain(&mut all.sentinels) {
-        server.kill();
-    }
-    dashboard.await_state("no node answers", |state| state["verdict"] == "unreachable");
-    all.start_all(0..2);
-    all.start_sentinels();
-    dashboard.await_healthy(4);
 }

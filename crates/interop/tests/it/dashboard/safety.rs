@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 use quorate_interop::browser::Browser;
-use quorate_interop::dashboard::Dashboard;
 use quorate_interop::{Hosts, await_result, free_port, is_measurement, localhost, skip_unless};
 
 use super::Played;
@@ -23,9 +22,8 @@ fn await_page(browser: &Browser, name: &str, verdict: &str, running_count: usize
     let is_shown = format!(
         "const text = (selector) => document.querySelector(selector)?.innerText ?? '';
         const bars = [...document.querySelectorAll('.host progress')].filter((bar) => bar.clientWidth > 40);
-        const page = document.documentElement;
         return text('#verdict') === '{verdict}' && {texts}.every(([selector, part]) => text(selector).includes(part))
-            && bars.length === 2 * {running_count} && page.scrollWidth <= page.clientWidth
+            && bars.length === 2 * {running_count}
             && document.querySelector('#survival').getBoundingClientRect().bottom <= innerHeight
             && [...document.querySelectorAll('.host.warning')].every((card) => card.querySelector('.finding').innerText)"
     );
@@ -44,8 +42,7 @@ fn one_shard_is_shown_healthy_degraded_and_down() {
     for (host, zone) in ZONES.iter().enumerate() {
         store.start_with(host, &format!("--availability-zone {zone} --plain-port {}", free_port()));
     }
-    let dashboard = Dashboard::watch(&[store[0].address()], &[]);
-    browser.open(&dashboard.url());
+    let _dashboard = browser.watch(store[0].address(), &[]);
     store.await_agreement();
     browser.await_text("#leader", "Sync set of 3");
     store[0].write_keys(0..300);
@@ -90,8 +87,7 @@ fn info_of_host(store: &Played, own: usize) -> String {
 /// Shows six shards. The host at `port` is in the second zone. `strike` first kills a primary, and then leaves its shard without
 /// one; it returns the number of hosts that still run.
 fn show_six_shards(browser: &Browser, name: &str, seed: SocketAddr, port: u16, mut strike: impl FnMut() -> usize) {
-    let dashboard = Dashboard::watch(&[seed], &[]);
-    browser.open(&dashboard.url());
+    let _dashboard = browser.watch(seed, &[]);
     await_page(browser, name, "healthy", 18, &[(SURVIVES, "Yes"), ("#leader", "6 of 6"), KEYS]);
     browser.await_count(".cell[aria-label=eu-b] .host", 6);
     browser.await_count(&format!(".cell[aria-label=eu-b] [data-address$=':{port}']"), 1);

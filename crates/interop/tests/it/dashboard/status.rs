@@ -1,5 +1,5 @@
-//! Tests that the dashboard reports a change as done only when the whole deployment knows it, and that it explains a
-//! failover under Sentinels in a few sentences.
+//! Tests that the dashboard reports a change as done only when the whole deployment knows it. Under Sentinels, it follows an
+//! outage of all processes, and explains a failover in a few sentences.
 
 use quorate_interop::browser::Browser;
 use quorate_interop::cluster::lone;
@@ -30,13 +30,23 @@ pub(super) fn add_a_node(nodes: &[Server]) {
 }
 
 #[test]
-fn a_failover_is_done_when_all_sentinels_name_the_new_primary() {
-    let Some(all) = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 3], QUICK) else { return };
-    let dashboard = Dashboard::watch(&[all.sentinels[0].address()], &["--actions"]);
+fn a_failover_is_done_when_all_sentinels_name_the_new_primary_and_a_deployment_may_vanish_and_return() {
+    let Some(mut all) = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 3], QUICK) else { return };
+    let dashboard = Dashboard::watch(&[all.servers[0].address()], &["--actions"]);
     dashboard.await_healthy(5);
+    dashboard.await_state("the Sentinels are found", |state| state["groups"][0]["name"] == NAME);
     dashboard.carry_out(&json!({ "action": "failover", "name": NAME }));
     let named: Vec<Option<u16>> = all.sentinels.iter().map(Server::named_primary).collect();
     assert_eq!(named, [Some(all.servers[1].port()); 3]);
+
+    all.await_agreement();
+    for server in all.servers.iter_mut().chain(&mut all.sentinels) {
+        server.kill();
+    }
+    dashboard.await_state("no node answers", |state| state["verdict"] == "unreachable");
+    all.start_all(0..2);
+    all.start_sentinels();
+    dashboard.await_healthy(5);
 }
 
 #[test]
@@ -85,8 +95,7 @@ fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
 fn the_balance_is_paused_read_and_limited_on_the_page() {
     let Some(browser) = Browser::start(1440, 1100) else { return };
     let cluster = Hosts::form(1, 0, &["--cluster-balance", "yes"]);
-    let dashboard = Dashboard::watch(&[cluster.node(0).address()], &["--actions"]);
-    browser.open(&dashboard.url());
+    let dashboard = browser.watch(cluster.node(0).address(), &["--actions"]);
     let shows = |text: &str| {
         browser.await_that(&format!("return document.getElementById('balance').innerText.includes('{text}')"))
     };
@@ -108,9 +117,8 @@ fn the_balance_is_paused_read_and_limited_on_the_page() {
 fn a_durable_primary_shows_its_sync_set_and_the_delay_of_replies() {
     let Some(browser) = Browser::start(1440, 1100) else { return };
     let [primary, _replica] = Server::configured_pair("sync-replication yes");
-    let dashboard = Dashboard::watch(&[primary.address()], &[]);
+    let dashboard = browser.watch(primary.address(), &[]);
     dashboard.await_healthy(2);
-    browser.open(&dashboard.url());
     browser.await_count(".graph .node", 2);
     browser.run(
         "[...document.querySelectorAll('#table tbody tr')].find((row) => row.innerText.includes('primary')).click()",

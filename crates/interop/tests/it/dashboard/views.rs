@@ -261,7 +261,7 @@ pub(super) fn load(address: SocketAddr) -> Writers {
     Writers::start([Plan { pace: Pace::Pause(Duration::from_millis(4)), reads_back: true, ..plan }])
 }
 
-/// Waits until the dashboard at this port has so many points in its chart of the latency.
+/// Waits until the dashboard at this port has `wanted` points in its chart of the latency.
 pub(super) fn await_points(port: u16, wanted: usize) {
     let points = || {
         let figures = http::json(port, "/api/figures?range=5m")?;
@@ -285,9 +285,8 @@ const READABLE: &str = "
 fn a_cluster_at_work_is_readable_on_a_desktop_and_a_phone() {
     let Some(browser) = Browser::start(1440, 1000) else { return };
     let Some(nodes) = Hosts::of_make(Make::Ours, &EVEN) else { return };
-    let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
+    let dashboard = browser.watch(nodes[0].address(), &["--actions"]);
     let mut clients = load(nodes[0].address());
-    browser.open(&dashboard.url());
     await_points(dashboard.port(), 5);
     browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
     browser.await_text("#latency-now", "p99");

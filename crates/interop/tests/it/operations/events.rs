@@ -1,8 +1,9 @@
 //! Tests that the story of a night outlasts a restart of all hosts, on a trial that resumes behind its one address.
 
 use quorate_interop::browser::Browser;
-use quorate_interop::dashboard::Dashboard;
-use quorate_interop::{Hosts, Server, Talk, await_data, await_that, connect, free_port, localhost, try_ask};
+use quorate_interop::{
+    Hosts, Server, Talk, assert_contains, await_data, await_that, connect, free_port, localhost, try_ask,
+};
 
 /// Tools find the hosts behind a proxy, and its healthy start has no warning.
 fn visit_through_proxy(local: &Hosts) {
@@ -51,16 +52,13 @@ fn a_night_is_told_by_names_after_all_hosts_have_restarted() {
     await_key();
     let told = events();
     let more = ["after a crash", "stopped on request", "after a pause of about", "to the sync set", "a full sync"];
-    for text in wanted.iter().map(String::as_str).chain(more) {
-        assert!(told.contains(text), "{text} is not in\n{told}");
-    }
+    assert_contains(&told, &Vec::from_iter(wanted.iter().map(String::as_str).chain(more)));
     assert_eq!(told.matches(" started").count(), 7, "{told}");
     assert!(!told.contains("hush") && !told.contains("127.0.0.1"), "{told}");
 
     let Some(browser) = Browser::start(1440, 1100) else { return };
     let directory = local.place().join("quorate-local");
-    let dashboard = Dashboard::watch(&[localhost(local.first_port())], &["--dir", directory.to_str().unwrap()]);
-    browser.open(&dashboard.url());
+    let _dashboard = browser.watch(localhost(local.first_port()), &["--dir", directory.to_str().unwrap()]);
     for text in &wanted {
         browser.await_text("#timeline", text);
     }
