@@ -1,9 +1,6 @@
 //! Tests replication with the data of a Redis server. Our server replicates them, and Redis replicates them from ours.
 //! Links break, replicas form a chain, and primaries change. At each stop, DEBUG DIGEST must be the same on all
 //! servers.
-//!
-//! `QUORATE_KEYS` sets the number of keys (default: 20000). `QUORATE_WRITES` sets the writes of each round (default: 20000).
-//! A sync may take at most 60 s.
 
 mod foreign_history;
 mod hostile_primary;
@@ -13,12 +10,10 @@ mod unapplied;
 use quorate_client::{Client, Reply};
 use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::writers::{Plan, Writers};
-use quorate_interop::{Make, Server, Talk, Traffic, await_data, dataset, pause, setting, shown};
+use quorate_interop::{Make, Server, Talk, Traffic, await_data, dataset, pause, shown};
 use quorate_stdx::Rng;
 
-fn keys() -> u64 {
-    setting("QUORATE_KEYS", 20_000)
-}
+const KEYS: u64 = 20_000;
 
 fn digest(server: &Server) -> String {
     shown(&server.connect().must("DEBUG DIGEST"))
@@ -114,7 +109,7 @@ fn under_writes(server: &Server, seed: u64, test: impl FnOnce(&Traffic)) {
 }
 
 fn write_and_compare(primary: &Server, replicas: &[&Server], seed: u64) {
-    under_writes(primary, seed, |traffic| traffic.await_steps(setting("QUORATE_WRITES", 20_000)));
+    under_writes(primary, seed, |traffic| traffic.await_steps(20_000));
     assert_same(primary, replicas);
 }
 
@@ -169,7 +164,7 @@ fn fields_of_hashes_go_everywhere_when_the_primary_says_so_and_are_hidden_before
 #[test]
 fn ours_follows_a_real_primary_and_takes_its_place() {
     let Some(redis) = Server::of(Make::Redis, OPTIONS) else { return };
-    dataset::fill(&mut redis.connect(), keys(), 2).expect("Redis accepts the dataset");
+    dataset::fill(&mut redis.connect(), KEYS, 2).expect("Redis accepts the dataset");
     let ours = Server::start(OPTIONS);
     let Some(chained) = Server::of(Make::Redis, OPTIONS) else { return };
     follow(&ours, &redis);
@@ -188,7 +183,7 @@ fn ours_follows_a_real_primary_and_takes_its_place() {
 #[test]
 fn real_replicas_follow_ours_and_one_takes_its_place() {
     let ours = Server::start(OPTIONS);
-    dataset::fill(&mut ours.connect(), keys(), 3).expect("our server accepts the dataset");
+    dataset::fill(&mut ours.connect(), KEYS, 3).expect("our server accepts the dataset");
     let Some(first) = Server::of(Make::Redis, OPTIONS) else { return };
     let second = Server::start(OPTIONS);
     // They ask at the same time.

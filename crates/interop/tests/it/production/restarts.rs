@@ -7,8 +7,7 @@ use quorate_client::Client;
 use quorate_interop::router::{Directory, Discovery, Limits};
 use quorate_interop::writers::{Pace, Plan, Writers};
 use quorate_interop::{
-    Hosts, Server, TIMEOUT, Talk as _, assert_in_time, await_data, await_that, field, is_measurement, setting, size,
-    try_ask,
+    Hosts, Server, TIMEOUT, Talk as _, assert_in_time, await_data, await_that, field, is_measurement, size, try_ask,
 };
 
 use super::operator::count_full_syncs;
@@ -95,7 +94,7 @@ fn measure_restart(shop: &mut Hosts, host: usize, signal: &str, writers: &Writer
 #[test]
 fn each_host_restarts_under_load_without_a_full_sync() {
     let mut shop = start();
-    let keys = setting("QUORATE_KEYS", size(1000, 10_000_000));
+    let keys = size(1000, 10_000_000);
     node(&shop, await_primary(&shop, 3)).fill(1000, (0..keys).map(|key| format!("SET key:{key:012} {key:064}")));
     await_primary(&shop, 3);
     let full_syncs = count_full_syncs(&shop);

@@ -1,7 +1,7 @@
 //! Tests the append-only file. A process that is killed at any time loses no acknowledged write. Redis continues with
 //! our files, and our server with those of Redis. Replicas continue after a crash without a full sync.
 //!
-//! `QUORATE_KILLS` is the number of kills (default: 4). `QUORATE_SEED` determines when they happen.
+//! `QUORATE_SEED` determines when the kills happen.
 
 use std::ops::RangeInclusive;
 use std::process::Command;
@@ -32,11 +32,10 @@ fn write(client: &mut Client, writer: usize, mut acknowledged: u64, traffic: &Tr
 }
 
 fn nothing_is_lost_with(lines: &str) {
-    let kills = setting("QUORATE_KILLS", 4);
     let mut rng = Rng::new(setting("QUORATE_SEED", 11));
     let mut server = Server::configured(Make::Ours, lines);
     let mut counts = [0; WRITERS];
-    for round in 0..kills {
+    for round in 0..4 {
         let clients = (0..WRITERS).map(|writer| (server.connect(), writer)).collect::<Vec<_>>();
         let writer = |(mut client, at), traffic: &Traffic| write(&mut client, at, counts[at], traffic);
         let told = Traffic::during(clients, writer, |traffic| {
@@ -55,9 +54,7 @@ fn nothing_is_lost_with(lines: &str) {
             counts[writer] = count;
         }
     }
-    let all: u64 = counts.iter().sum();
-    assert!(all > 0, "nothing was written at all");
-    println!("{kills} kills, {all} transactions, none lost");
+    assert_ne!(counts, [0; WRITERS], "nothing was written at all");
 }
 
 /// A request whose result depends on the order of all earlier ones on its keys. Few name two slots, so that long runs have none.
