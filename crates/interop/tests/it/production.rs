@@ -105,11 +105,9 @@ fn a_backup_is_restored_further_hosts_become_a_shard_and_certificates_are_renewe
     shop.await_health("cluster of 2 shards");
     assert_eq!(shop.ask(6, 6379, "exists a b c"), "3");
 
-    let text = shop.init("--renew");
-    let renewed = text.split(' ').nth(1).unwrap().trim_end_matches('.');
-    for (host, name) in (1..=6).flat_map(|host| [(host, "node.crt"), (host, "node.key")]) {
-        std::fs::copy(shop.path(&format!("{renewed}/#.{host}/{name}")), shop.path(&format!("host{host}/{name}")))
-            .unwrap();
+    shop.init("--renew");
+    for host in 1..=6 {
+        operator::run(&shop, &format!("cp shop/renewed-*/#.{host}/node.* host{host}")).must();
     }
     assert_eq!(shop.ask(5, 6379, "config set tls-cert-file node.crt"), "OK");
     assert!(shop.ask(5, 6380, "info server").contains("tls_server_cert_expires_in_seconds:70"));

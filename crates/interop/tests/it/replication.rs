@@ -7,10 +7,10 @@ mod hostile_primary;
 mod lineage;
 mod unapplied;
 
-use quorate_client::{Client, Reply};
+use quorate_client::Client;
 use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::writers::{Plan, Writers};
-use quorate_interop::{Make, Server, Talk, Traffic, await_data, dataset, pause, shown};
+use quorate_interop::{Make, Server, Talk, Traffic, Wire, await_data, dataset, pause, shown};
 use quorate_stdx::Rng;
 
 const KEYS: u64 = 20_000;
@@ -243,13 +243,11 @@ fn a_replica_that_starts_with_another_dataset_sets_it_aside_and_follows() {
 
 #[test]
 fn a_replica_that_is_restarted_goes_on_from_its_snapshot() {
-    let [primary, replica] = filled_pair(OPTIONS);
+    let [primary, mut replica] = filled_pair(OPTIONS);
     replica.order("SAVE");
     let port = primary.port().to_string();
-    let again = [OPTIONS, &["--replicaof", "127.0.0.1", &port]].concat();
-    let again = Server::start_with(&again, &replica.directory().join("dump.rdb"));
-    drop(replica);
-    write_and_compare(&primary, &[&again], 70);
+    replica.restart_as(Make::Ours, &[OPTIONS, &["--replicaof", "127.0.0.1", &port]].concat());
+    write_and_compare(&primary, &[&replica], 70);
     assert_eq!(primary.info("sync_full"), "1");
     assert_eq!(primary.info("sync_partial_ok"), "1");
 }
@@ -333,18 +331,16 @@ fn what_a_busy_script_holds_up_outlives_the_primary() {
 }
 
 /// A replica, and the client whose endless script reads `key` there.
-fn busy_replica(primary: &Server, command: &str, key: &str) -> (Server, Client) {
+fn busy_replica(primary: &Server, command: &str, key: &str) -> (Server, Wire) {
     let replica = Server::start(&[OPTIONS, &["--busy-reply-threshold", "20"]].concat());
     follow(&replica, primary);
     await_stream(&replica, primary, key);
-    let mut script = replica.connect();
-    script.push(&[command, "while true do redis.call('GET', KEYS[1]) end", "1", key]);
-    script.flush().unwrap();
+    let script = replica.saying(&format!("{command} \"while true do redis.call('GET', KEYS[1]) end\" 1 {key}"));
     await_data("the script is busy", || replica.ask(&format!("GET {key}")).starts_with("BUSY"));
     (replica, script)
 }
 
-fn end_script(server: &Server, mut script: Client) {
+fn end_script(server: &Server, mut script: Wire) {
     await_data("the script is killed", || server.ask("SCRIPT KILL").starts_with("NOTBUSY"));
-    assert!(matches!(script.receive().unwrap(), Reply::Error(_)));
+    script.expect("-");
 }

@@ -3,9 +3,7 @@
 
 use std::net::SocketAddr;
 
-use quorate_interop::{
-    Hosts, Make, Server, Talk, assert_begins, assert_contains, await_data, await_that, free_port, tool,
-};
+use quorate_interop::{Talk, assert_begins, assert_contains, tool};
 
 use super::*;
 
@@ -107,9 +105,8 @@ fn empty_replicas_follow_a_restored_primary_unless_one_has_data() {
     set(&primary, "order", "shipped");
     await_members(&primary, 3);
     primary.kill();
-    std::fs::remove_file(primary.directory().join("sync-set.conf")).unwrap();
     first.restart_without_snapshot();
-    primary.restart();
+    primary.restart_without("sync-set.conf");
     let refusal = primary.try_ask("GET order");
     assert!(refusal.starts_with("NOREPLICAS") && keys(&second) == 1, "{refusal}");
     second.restart_without_snapshot();
@@ -124,12 +121,9 @@ fn two_servers_without_their_votes_found_no_shard_beside_the_third() {
     primary.order("SAVE");
     set(&primary, "order", "shipped");
     await_members(&primary, 3);
-    for server in [&mut primary, &mut first] {
-        server.kill();
-        std::fs::remove_file(server.directory().join("sync-set.conf")).unwrap();
-    }
-    first.restart();
-    primary.restart();
+    primary.kill();
+    first.restart_without("sync-set.conf");
+    primary.restart_without("sync-set.conf");
     first.await_link();
     await_that("the primary names the third server", || {
         let reply = primary.try_ask("GET order");

@@ -250,8 +250,7 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
 
 #[test]
 fn a_leader_that_is_told_to_follow_its_own_replica_leads_again() {
-    let primary = Server::configured(Make::Ours, "sync-replication yes");
-    let replica = primary.replica("sync-replication yes");
+    let [primary, replica] = Server::configured_pair("sync-replication yes");
     set(&primary, "key", "before");
     primary.order(&replica.replicaof());
     await_that("the primary leads again", || primary.is_primary() && primary.try_ask("SET key after") == "OK");

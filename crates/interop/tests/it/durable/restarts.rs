@@ -1,12 +1,8 @@
 //! Restarts, other settings and copied directories lose no acknowledged write.
 
-use std::io::Read as _;
 use std::process::{Command, Stdio};
 
-use quorate_interop::{
-    Make, Process, Server, Wire, assert_contains, await_result, await_that, fake, free_port, quorate, side_by_side,
-    tool,
-};
+use quorate_interop::{Process, assert_contains, await_result, fake, quorate, side_by_side, tool};
 
 use super::*;
 
@@ -32,14 +28,8 @@ fn the_first_handshake_of_a_member_names_its_shard() {
         replica.spawn();
         let mut link = Wire::over(other.accept().unwrap().0);
         link.send("+PONG\r\n");
-        let mut heard = String::new();
-        let mut bytes = [0; 4096];
-        // The leader may have called the replica back meanwhile.
-        while !heard.contains("sync-member")
-            && let Ok(count @ 1..) = link.0.read(&mut bytes)
-        {
-            heard.push_str(&String::from_utf8_lossy(&bytes[..count]));
-        }
+        // The leader may have called the replica back meanwhile, which ends the connection.
+        let heard = link.until("sync-disk");
         assert_eq!(heard.contains("sync-member"), heard.contains("sync-shard"), "{heard}");
     }
 }

@@ -21,14 +21,6 @@ fn await_witness(primary: &Server, replica: &Server) {
     await_data("the replica has everything", || is_complete(replica));
 }
 
-/// Two servers without Sentinels. The primary looks for a witness at this port.
-fn pair(witness: u16) -> [Server; 2] {
-    let lines = format!("{SYNC}\nsync-witnesses 127.0.0.1:{witness}");
-    let primary = Server::configured(Ours, &lines);
-    let replica = primary.replica(&lines);
-    [primary, replica]
-}
-
 /// A primary and a replica under one Sentinel, which votes.
 fn watched(server_lines: &str, lines: &str) -> Hosts {
     let hosts = Hosts::watched_with(&[Ours; 2], &format!("{SYNC}\n{server_lines}"), &[Ours], lines).unwrap();
@@ -39,7 +31,7 @@ fn watched(server_lines: &str, lines: &str) -> Hosts {
 /// A primary, a replica, and a server without `sync-replication` that votes for them.
 fn trio() -> [Server; 3] {
     let witness = Server::configured(Ours, "");
-    let [primary, replica] = pair(witness.port());
+    let [primary, replica] = Server::configured_pair(&format!("{SYNC}\nsync-witnesses {}", witness.address()));
     await_witness(&primary, &replica);
     [primary, replica, witness]
 }
@@ -154,8 +146,7 @@ fn servers_log_in_to_a_sentinel_with_the_password_that_it_has_for_them() {
 
 #[test]
 fn a_sentinel_with_the_only_password_is_named_until_the_servers_have_it() {
-    let primary = Server::configured(Ours, SYNC);
-    let replica = primary.replica(SYNC);
+    let [primary, replica] = Server::configured_pair(SYNC);
     await_that("the shard is founded", || members(&primary) == 2);
     let users = "user default on nopass -@all +ping\nuser voter on >secret +syncset|vote";
     let lines = format!("{users}\nsentinel monitor mymaster 127.0.0.1 {} 1", primary.port());
@@ -176,7 +167,7 @@ fn a_sentinel_that_knows_no_votes_is_left_alone() {
         caller.send("-ERR unknown command 'SYNCSET'\r\n");
         let _ = connected.send(caller.number);
     });
-    let [primary, _replica] = pair(address.port());
+    let [primary, _replica] = Server::configured_pair(&format!("{SYNC}\nsync-witnesses {address}"));
     primary.await_log("doesn't vote for this shard");
     let refused = Instant::now();
     await_that("a second has passed", || refused.elapsed() >= Duration::from_secs(1));
@@ -286,8 +277,7 @@ fn a_replica_that_has_never_synced_takes_over_only_in_a_recovery() {
 fn a_member_that_restarts_without_data_gets_them_from_an_idle_or_waiting_primary() {
     for minimum in [0, 1] {
         let lines = format!("{SYNC}\nmin-sync-replicas {minimum}\nrepl-ping-replica-period 3600");
-        let primary = Server::configured(Ours, &lines);
-        let mut replica = primary.replica(&lines);
+        let [primary, mut replica] = Server::configured_pair(&lines);
         set(&primary, "key", "old");
         await_that("the replica answers", || replica.try_ask("GET key") == "old");
         replica.restart_without_snapshot();

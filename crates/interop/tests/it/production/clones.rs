@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use quorate_advice::Advice;
-use quorate_interop::{Hosts, Make, Process, Ran, Server, await_that, binary, free_port};
+use quorate_interop::{Hosts, Make, Process, Ran, Server, await_that, binary, field, free_port};
 
 /// Gives the directory of a host its own address.
 fn rebind(shop: &Hosts, host: usize) {
@@ -34,10 +34,6 @@ fn ids_of(shop: &Hosts, host: usize) -> [String; 3] {
     [shop.ask(host, 6380, "cluster myid"), member, dataset]
 }
 
-fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
-    text.split_once(start).unwrap_or_else(|| panic!("{text}")).1.split(end).next().unwrap()
-}
-
 pub(crate) fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_of_their_own() -> Advice {
     let mut shop = Hosts::store("").unwrap();
     shop.roles();
@@ -47,8 +43,7 @@ pub(crate) fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_o
     }
     shop.roles();
     shop.kill(3);
-    shop.start(11);
-    shop.start(12);
+    shop.start_all([11, 12]);
     await_refusal(&mut shop, 11);
     let refusal = await_refusal(&mut shop, 12);
     shop.start(13);
@@ -60,7 +55,8 @@ pub(crate) fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_o
     let mut staging = Hosts::empty();
     let advice = Advice::MakeOwnDeployment { directory: shop.path("host12").display().to_string() };
     assert!(refusal.ends_with(&advice.to_string()), "{refusal}");
-    let line = between(&refusal, "run quorate ", "\n").replace("DIRECTORY", "shop").replace("HOST...", "#.1 #.2 #.3");
+    let (_, line) = refusal.split_once("run quorate ").expect(&refusal);
+    let line = line.replace("DIRECTORY", "shop").replace("HOST...", "#.1 #.2 #.3");
     assert!(staging.tool(&line.replace("host12", "host2")).said().contains("a server runs in this directory"));
     staging.must(&line);
     assert!(staging.tool(&line).said().contains("nothing is overwritten"));
@@ -68,8 +64,7 @@ pub(crate) fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_o
     staging.roles();
     let ids = ids_of(&staging, 1);
     assert!((1..=3).flat_map(|host| ids_of(&shop, host)).all(|id| !ids.contains(&id)), "{ids:?}");
-    staging.kill_all();
-    staging.start_all(1..=3);
+    staging.restart_all();
     staging.roles();
     assert_eq!(ids_of(&staging, 1), ids);
     staging.await_reply(2, "get order", "paid");
@@ -96,7 +91,7 @@ pub(crate) fn a_refused_copy_replaces_its_original_only_on_request_and_all_hosts
     let moved = format!("{}.13:6380", shop.network);
     await_that("the ID moves", || (1..=2).all(|host| shop.ask(host, 6380, "cluster nodes").contains(&moved)));
     await_that("the move is final", || {
-        between(&shop.ask(13, 6380, "info server"), "uptime_in_seconds:", "\r").parse::<u64>().unwrap() > 5
+        field(&shop.ask(13, 6380, "info server"), "uptime_in_seconds").parse::<u64>().unwrap() > 5
     });
     shop.start(3);
     assert!(await_refusal(&mut shop, 3).contains("stop that process and start this one again"));

@@ -7,10 +7,13 @@ use std::process::Stdio;
 use quorate_interop::{Hosts, Make, Process, Server, await_result, await_that, free_port, http, is_healthy};
 
 use super::operator::{await_output, run, shell, written, written_for_cli};
+use crate::durable::{ALWAYS, durable, set};
 
-fn start_copy(shop: &mut Hosts, host: usize) {
-    shop.run("cp", &format!("-a shop/#.{host} host{host}")).must();
-    shop.start(host);
+fn start_copies(shop: &mut Hosts, hosts: &[usize]) {
+    for host in hosts {
+        shop.run("cp", &format!("-a shop/#.{host} host{host}")).must();
+        shop.start(*host);
+    }
 }
 
 #[test]
@@ -59,9 +62,8 @@ fn the_printed_steps_work_with_a_space_and_a_quote_in_the_path() {
 
 #[test]
 fn a_former_standby_that_gets_a_standby_begins_as_the_source() {
-    let shop = Hosts::empty();
-    shop.must("init east --hosts #.1 #.2 #.3");
-    shop.must("init west --hosts #.4 #.5 #.6 --standby-of east");
+    let shop = written("");
+    shop.must("init west --hosts #.4 #.5 #.6 --standby-of shop");
     shop.must("init north --hosts #.7 #.8 #.9 --standby-of west");
     assert!(shop.read("west/link/link.json").contains(r#""first_role": "source""#));
     assert!(shop.read("west/link/link.json").contains(&format!(r#""peer": "{}.7:7400""#, shop.network)));
@@ -71,9 +73,7 @@ fn a_former_standby_that_gets_a_standby_begins_as_the_source() {
 fn the_directories_follow_the_password_the_certificates_and_the_hosts() {
     let mut shop = written("");
     shop.must("init west --hosts #.11 #.12 #.13 --standby-of shop");
-    for host in 1..=3 {
-        start_copy(&mut shop, host);
-    }
+    start_copies(&mut shop, &[1, 2, 3]);
     shop.await_health("sync set of 3");
     let old_password = shop.password();
     shop.must("password shop");
@@ -86,7 +86,7 @@ fn the_directories_follow_the_password_the_certificates_and_the_hosts() {
             .map(|name| shop.read(name).contains(&address))
     };
     assert_eq!(lists(&shop, 5), [true; 5]);
-    start_copy(&mut shop, 4);
+    start_copies(&mut shop, &[4]);
     shop.await_health("sync set of 4");
     await_output(&shop, "quorate status shop", &format!("quorate init shop --remove {}.5", shop.network));
 
@@ -181,9 +181,7 @@ fn no_version_of_the_config_file_ends_or_revives_a_password() {
     let Some(mut shop) = written_for_cli("") else { return };
     let original = shop.read("shop/#.1/quorate.conf");
     let old = shop.password();
-    for host in 1..=3 {
-        start_copy(&mut shop, host);
-    }
+    start_copies(&mut shop, &[1, 2, 3]);
     let accepts_old_with = |shop: &mut Hosts, config: &str| {
         shop[1].shut_down();
         fs::write(shop.path("host1/quorate.conf"), config).unwrap();
@@ -234,16 +232,14 @@ fn a_snapshot_of_redis_becomes_a_store_whose_password_file_may_end_in_blanks() {
 
 #[test]
 fn a_copy_with_a_hole_is_refused_and_its_advice_keeps_the_earlier_writes() {
-    let lines = "appendonly yes\nappendfsync always\nsync-replication yes";
-    let mut original = Server::configured(Make::Ours, lines);
+    let mut original = durable(ALWAYS);
     await_that("it leads", || original.ask("SYNCSET FORCE") == "OK");
-    await_that("it takes writes", || original.ask("SET order paid") == "OK");
+    set(&original, "order", "paid");
     for _ in 0..3 {
         original.order(&format!("SET page {}", "v".repeat(2000)));
     }
     original.kill();
-    let mut files = fs::read_dir(original.directory().join("appendonlydir")).unwrap().map(|it| it.unwrap().path());
-    let log = files.find(|path| path.to_string_lossy().ends_with(".incr.aof")).unwrap();
+    let log = original.directory().join("appendonlydir/appendonly.aof.1.incr.aof");
     let mut bytes = fs::read(&log).unwrap();
     let start = bytes.windows(9).position(|word| word == b"vvvvvvvvv").unwrap();
     bytes[start..start + 1000].fill(0);

@@ -9,8 +9,8 @@ use quorate_interop::harness::Disk;
 use quorate_interop::{Hosts, Server, Talk as _, assert_in_time, await_data, await_that};
 
 use super::operator::written_for_cli;
+use crate::durable::ALWAYS;
 
-const ALWAYS: &str = "appendonly yes\nappendfsync always\nsave ''";
 const MIB: usize = 1 << 20;
 
 fn disk() -> Option<Disk> {

@@ -136,9 +136,7 @@ fn a_primary_rewinds_writes_that_only_its_own_file_has_after_two_failovers() {
     client.send("INCR count; SET unacknowledged 1");
     let increment = last_increment(&shop[old]);
     await_that("the file has the tail", || std::fs::read_to_string(&increment).unwrap().contains("unacknowledged"));
-    for host in [replicas[0], replicas[1], old] {
-        shop.kill(host);
-    }
+    shop.kill_together(&[replicas[0], replicas[1], old]);
     shop.start_all(replicas);
     let second = await_primary(&shop, 2);
     assert_eq!(node(&shop, second).ask("INCRBY count 10"), "11");
