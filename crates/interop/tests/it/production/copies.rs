@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use quorate_interop::harness::fault::Fault;
-use quorate_interop::{Hosts, Talk as _, await_that, is_measurement, skip_unless};
+use quorate_interop::{Hosts, Talk as _, await_that, is_measurement, skip_unless, tests};
 
 use super::operator::{await_said, parts_of, written_for_cli};
 
@@ -42,34 +42,25 @@ fn a_store_with_one_copy_serves_reads_and_acknowledges_writes_only_after_the_ope
     await_said(&shop, &format!("{STATUS} #.{primary}:6380"), "it is alone in its sync set");
 }
 
-#[test]
-fn the_last_host_with_the_keys_of_a_cache_joins_those_that_have_begun_empty() {
+/// The replicas restart empty, and `fault` keeps the primary away until they have taken a write.
+fn begin_a_cache_anew(fault: fn(usize) -> Fault) {
     let Some(mut shop) = Hosts::store("--profile cache") else { return };
     let [primary, first, second] = shop.roles();
     assert_eq!(shop.ask(first, 6379, "set page old"), "OK");
+    // The replicas must have no time to replace the primary.
     shop.signal(primary, "STOP");
     shop.kill_together(&[first, second]);
+    shop.cause(&fault(primary));
     shop.start_all([first, second]);
     shop.await_write(first, "set page new");
-    shop.signal(primary, "CONT");
+    shop.heal(&fault(primary));
     shop.await_health("sync set of 3");
     assert_eq!(shop.ask(primary, 6379, "get page"), "new");
 }
 
-#[test]
-fn a_cache_returns_without_its_last_primary() {
-    let Some(mut shop) = Hosts::store("--profile cache") else { return };
-    let [primary, first, second] = shop.roles();
-    assert_eq!(shop.ask(first, 6379, "set page old"), "OK");
-    for host in [first, second, primary] {
-        shop.kill(host);
-    }
-    shop.start(first);
-    shop.start(second);
-    shop.await_write(first, "set page new");
-    shop.start(primary);
-    shop.await_health("sync set of 3");
-    assert_eq!(shop.ask(primary, 6379, "get page"), "new");
+tests! {
+    the_last_host_with_the_keys_of_a_cache_joins_those_that_have_begun_empty => begin_a_cache_anew(Fault::Pause);
+    a_cache_returns_without_its_last_primary => begin_a_cache_anew(Fault::Kill);
 }
 
 #[test]

@@ -109,13 +109,6 @@ fn the_directories_follow_the_password_the_certificates_and_the_hosts() {
 }
 
 #[test]
-fn a_command_that_gets_the_wrong_kind_of_directory_names_the_right_one() {
-    let shop = written("");
-    shop.tool("set-aside list shop").require_refusal("on each host");
-    shop.tool("password shop/#.1").require_refusal("the whole deployment");
-}
-
-#[test]
 fn ports_zones_and_directives_reach_each_later_host_and_mistakes_are_named() {
     let shop = Hosts::empty();
     let said = shop.init("--hosts db1=a, db2=b,db3=c --port 6479 --set hz=11 --set timeout=5");
@@ -156,6 +149,8 @@ fn ports_zones_and_directives_reach_each_later_host_and_mistakes_are_named() {
     ] {
         shop.tool(&format!("init {line}")).require_refusal(error);
     }
+    shop.tool("set-aside list shop").require_refusal("on each host");
+    shop.tool("password shop/db1").require_refusal("the whole deployment");
     assert_eq!(shop.read("shop/init.json"), plan);
 }
 

@@ -12,7 +12,11 @@ fn write(shop: &Hosts, key: &str) {
     shop.await_write(1, &format!("set {key} 1"));
 }
 
-fn start_and_require(shop: &mut Hosts, key: &str) {
+/// Writes a key, and lets `damage` change files after a power failure. The store must return with the key.
+fn require_key_despite(shop: &mut Hosts, key: &str, damage: impl FnOnce(&Hosts)) {
+    write(shop, key);
+    shop.kill_all();
+    damage(shop);
     shop.start_all(HOSTS);
     write(shop, "probe");
     let exists = || shop.ask(1, 6379, &format!("exists {key}"));
@@ -25,10 +29,7 @@ fn a_primary_with_a_cut_log_yields_to_its_replicas() {
     let Some(mut shop) = Hosts::store("") else { return };
     let [primary, ..] = shop.roles();
     write(&shop, "earlier");
-    write(&shop, "acknowledged");
-    shop.kill_all();
-    cut_last_write(&shop, primary);
-    start_and_require(&mut shop, "acknowledged");
+    require_key_despite(&mut shop, "acknowledged", |shop| cut_last_write(shop, primary));
 }
 
 #[test]
@@ -46,8 +47,7 @@ fn a_recovery_prefers_the_whole_replica_to_a_primary_with_a_cut_log() {
     });
     shop.kill_all();
     cut_last_write(&shop, primary);
-    shop.start(primary);
-    shop.start(replica);
+    shop.start_all([primary, replica]);
     for host in [primary, replica] {
         await_that("three hosts are missed", || shop.ask(host, 6380, "cluster nodes").matches("fail").count() >= 3);
     }
@@ -157,12 +157,11 @@ fn emptied_hosts_found_no_second_store_and_admit_no_ended_password() {
 fn a_changed_byte_or_an_emptied_base_harms_only_its_own_host() {
     let Some(mut shop) = Hosts::store("") else { return };
     let [primary, replica, _] = shop.roles();
-    write(&shop, "acknowledged");
-    shop.kill_all();
-    for log in parts_of(&shop, primary, ".incr.aof") {
-        fs::write(&log, fs::read_to_string(&log).unwrap().replace("acknowledged", "acknowledgeD")).unwrap();
-    }
-    start_and_require(&mut shop, "acknowledged");
+    require_key_despite(&mut shop, "acknowledged", |shop| {
+        for log in parts_of(shop, primary, ".incr.aof") {
+            fs::write(&log, fs::read_to_string(&log).unwrap().replace("acknowledged", "acknowledgeD")).unwrap();
+        }
+    });
 
     shop.kill(replica);
     for base in parts_of(&shop, replica, ".base.rdb") {
@@ -196,10 +195,8 @@ fn a_longer_log_that_was_written_elsewhere_harms_only_its_own_host() {
         drill.order(&format!("SET test {}", "x".repeat(50_000)));
         drill.kill();
 
-        let key = format!("acknowledged{round}");
-        write(&shop, &key);
-        shop.kill_all();
-        shop.run("cp", &format!("-r {}/. host{host}/appendonlydir", files.display())).must();
-        start_and_require(&mut shop, &key);
+        require_key_despite(&mut shop, &format!("acknowledged{round}"), |shop| {
+            shop.run("cp", &format!("-r {}/. host{host}/appendonlydir", files.display())).must();
+        });
     }
 }

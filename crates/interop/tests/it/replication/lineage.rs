@@ -269,13 +269,6 @@ fn save_and_flush(primary: &Server) -> Vec<u8> {
     snapshot
 }
 
-/// Stops a primary cleanly, and starts it with this snapshot.
-fn restore(primary: &mut Server, snapshot: &[u8]) {
-    assert!(primary.shut_down());
-    std::fs::write(primary.directory().join("dump.rdb"), snapshot).unwrap();
-    primary.restart();
-}
-
 fn await_restore(primary: &Server, replica: &Server) {
     await_data("the replica has the restored key", || replica.try_ask("KEYS *") == "[old]");
     await_that("the primary takes writes", || primary.try_ask("SET new 1") == "OK");
@@ -283,23 +276,20 @@ fn await_restore(primary: &Server, replica: &Server) {
 }
 
 #[test]
-fn sentinels_and_replicas_follow_an_old_or_foreign_snapshot_after_a_clean_end() {
+fn sentinels_and_clusters_follow_an_old_or_foreign_snapshot_after_a_clean_end() {
     let other = Server::start(&[]);
     other.order("SET old 1; SAVE");
-    for foreign in [None, std::fs::read(other.directory().join("dump.rdb")).ok()] {
-        let mut deployment = Hosts::watched_with(&[Make::Ours; 2], "save 3600 1", &[Make::Ours], "").unwrap();
-        let own = save_and_flush(&deployment[0]);
-        restore(&mut deployment[0], &foreign.unwrap_or(own));
-        await_restore(&deployment.servers[0], &deployment.servers[1]);
+    let foreign = std::fs::read(other.directory().join("dump.rdb")).unwrap();
+    let watched: fn() -> Hosts = || Hosts::watched_with(&[Make::Ours; 2], "save 3600 1", &[Make::Ours], "").unwrap();
+    let cluster: fn() -> Hosts = || Hosts::cluster(1, 1, &["--save", "3600 1"]);
+    for (found, foreign) in [(watched, None), (watched, Some(foreign)), (cluster, None)] {
+        let mut hosts = found();
+        let own = save_and_flush(&hosts[0]);
+        assert!(hosts[0].shut_down());
+        std::fs::write(hosts[0].directory().join("dump.rdb"), foreign.unwrap_or(own)).unwrap();
+        hosts.start(0);
+        await_restore(&hosts[0], &hosts[1]);
     }
-}
-
-#[test]
-fn a_cluster_follows_a_restored_snapshot() {
-    let mut nodes = Hosts::cluster(1, 1, &["--save", "3600 1"]);
-    let snapshot = save_and_flush(&nodes[0]);
-    restore(&mut nodes[0], &snapshot);
-    await_restore(nodes.node(0), nodes.node(1));
 }
 
 #[test]
