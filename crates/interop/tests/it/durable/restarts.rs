@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use quorate_interop::{Process, assert_contains, await_result, fake, quorate, side_by_side, tool};
+use quorate_interop::{Process, TIMEOUT, assert_contains, await_result, fake, quorate, side_by_side, tool};
 
 use super::*;
 
@@ -20,17 +20,22 @@ fn await_refusal(primary: &Server, remedy: &str) {
 
 #[test]
 fn the_first_handshake_of_a_member_names_its_shard() {
-    let [_primary, mut replica] = shard("");
+    let [primary, mut replica] = shard("");
+    // A leader would call the replica back before its handshake.
+    drop(primary);
     for _ in 0..8 {
-        let (other, address) = fake::listen();
+        let (listener, address) = fake::listen();
+        let (told, heard) = std::sync::mpsc::channel();
+        fake::serve(listener, move |words, caller| {
+            caller.send("+PONG\r\n");
+            if words.iter().any(|word| word == "sync-member") {
+                let _ = told.send(words.join(" "));
+            }
+        });
         replica.kill();
         replica.configure(&format!("replicaof 127.0.0.1 {}", address.port()));
         replica.spawn();
-        let mut link = Wire::over(other.accept().unwrap().0);
-        link.send("+PONG\r\n");
-        // The leader may have called the replica back meanwhile, which ends the connection.
-        let heard = link.until("sync-disk");
-        assert_eq!(heard.contains("sync-member"), heard.contains("sync-shard"), "{heard}");
+        assert_contains(&heard.recv_timeout(TIMEOUT).expect("the replica introduces itself"), &["sync-shard"]);
     }
 }
 
