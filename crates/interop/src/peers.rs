@@ -1,12 +1,12 @@
 //! Finds what `cargo xtask peers` installs: newer servers, and libraries for scripts in other languages.
 
-use std::io::{BufRead as _, BufReader, Read as _};
+use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, ExitStatus, Stdio};
 
 use quorate_stdx::skip_without;
 
-use crate::{Process, Ran, repository};
+use crate::{Process, Ran, crash, repository};
 
 pub(crate) fn installed(what: &str) -> PathBuf {
     repository("target/peers").join(what)
@@ -31,7 +31,7 @@ pub(crate) fn conda_program(environment: &str, name: &str) -> Option<PathBuf> {
     program
 }
 
-fn script(name: &str) -> PathBuf {
+pub(crate) fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(name)
 }
 
@@ -89,59 +89,63 @@ pub fn node_in(directory: &str, module: &str, name: &str) -> Option<Command> {
     Some(program)
 }
 
-/// A program that writes until it is told to end, even if servers fail meanwhile.
+/// A program that writes until it is told to end, even if servers fail meanwhile. A failed test shows its errors.
+///
+/// # Panics
+/// If the program can't be started, or fails.
 #[derive(Debug)]
 pub struct BackgroundWriter {
+    name: String,
     child: Process,
-    lines: BufReader<ChildStdout>,
-    first: String,
+    output: BufReader<ChildStdout>,
+    /// Has the program's errors, and later the file that ends it.
     directory: tempfile::TempDir,
 }
 
 impl BackgroundWriter {
-    /// Starts the program. Its arguments are the path of a file that tells it to end, and the ports. Returns after its
-    /// first line of output, which says whether it could write.
-    ///
-    /// # Panics
-    /// If it can't be started.
-    pub fn start(mut program: Command, ports: impl Iterator<Item = u16>) -> BackgroundWriter {
+    /// Starts the program, and waits until it writes. Its last arguments are the path of a file that tells it to end, and the ports.
+    pub fn start(program: Command, ports: impl Iterator<Item = u16>) -> BackgroundWriter {
+        let mut writer = BackgroundWriter::spawn(program, ports);
+        writer.await_line("writing");
+        writer
+    }
+
+    pub(crate) fn spawn(mut program: Command, ports: impl Iterator<Item = u16>) -> BackgroundWriter {
+        let name = format!("{:?}", Vec::from_iter(program.get_args()));
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
+        let errors = std::fs::File::create(directory.path().join("errors")).expect("the file can be created");
         program.arg(directory.path().join("stop")).args(ports.map(|port| port.to_string()));
-        let mut child = Process::start(program.stdout(Stdio::piped()).stderr(Stdio::piped()));
-        let mut lines = BufReader::new(child.stdout.take().expect("its output is a pipe"));
-        let mut first = String::new();
-        lines.read_line(&mut first).expect("the output is text");
-        BackgroundWriter { child, lines, first, directory }
+        let mut child = Process::start(program.stdout(Stdio::piped()).stderr(errors));
+        let output = BufReader::new(child.stdout.take().expect("its output is a pipe"));
+        BackgroundWriter { name, child, output, directory }
     }
 
-    /// Whether the program could write to the servers. If not, [`BackgroundWriter::end`] panics with the reason.
-    pub fn writes(&self) -> bool {
-        self.first == "writing\n"
+    /// Returns the rest of the next line with this start. The program limits the wait.
+    pub(crate) fn await_line(&mut self, start: &str) -> String {
+        let mut lines = (&mut self.output).lines().map_while(Result::ok);
+        let rest = lines.find_map(|line| line.strip_prefix(start).map(str::to_owned));
+        rest.unwrap_or_else(|| panic!("{} has ended before {start:?}", self.name))
     }
 
-    /// Tells the program to end, and waits for it.
-    ///
-    /// # Panics
-    /// If the program reports an error.
-    pub fn end(self) {
-        println!("{}", self.outcome().unwrap_or_else(|output| panic!("{output}")));
+    /// Tells the program to end, and waits until it has made its last checks. Returns the rest of its output.
+    pub fn end(mut self) -> String {
+        let (status, output) = self.stop().expect("the program can be ended");
+        assert!(status.success() && output.ends_with("all is well\n"), "{} ended with {status}: {output}", self.name);
+        output
     }
 
-    /// Like [`BackgroundWriter::end`], and returns the output.
-    ///
-    /// # Errors
-    /// The output, if the program reports an error.
-    pub fn outcome(mut self) -> Result<String, String> {
-        std::fs::write(self.directory.path().join("stop"), "").expect("the file can be written");
-        let mut out = String::new();
-        let mut errors = String::new();
-        self.lines.read_to_string(&mut out).expect("the output is text");
-        let pipe = self.child.stderr.as_mut().expect("its errors are a pipe");
-        pipe.read_to_string(&mut errors).expect("the output is text");
-        let status = self.child.wait().expect("it is a child process");
-        match out.strip_suffix("all is well\n").filter(|_| status.success()) {
-            Some(out) => Ok(out.to_owned()),
-            None => Err(format!("{status}\n{}{out}{errors}", self.first)),
+    pub(crate) fn stop(&mut self) -> std::io::Result<(ExitStatus, String)> {
+        std::fs::write(self.directory.path().join("stop"), "")?;
+        let output = std::io::read_to_string(&mut self.output)?;
+        Ok((self.child.wait()?, output))
+    }
+}
+
+impl Drop for BackgroundWriter {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let errors = std::fs::read_to_string(self.directory.path().join("errors"));
+            crash::show_log(&self.name, &errors.unwrap_or_default());
         }
     }
 }

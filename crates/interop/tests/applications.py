@@ -1,12 +1,10 @@
-"""Runs the Python code of docs/applications.md. it/applications.rs explains the arguments and the variables."""
+"""Runs the Python code of docs/applications.md. it/compatibility/applications.rs explains the arguments and the variables."""
 
 import os
 import sys
 import time
-import traceback
 
-_, stop, *ports = sys.argv
-addresses = [("127.0.0.1", int(port)) for port in ports]
+addresses = [("127.0.0.1", int(port)) for port in sys.argv[1:]]
 strategy, counter = os.environ["STRATEGY"], os.environ["COUNTER"]
 page = {"ONCE": os.environ["ONCE"]}
 exec(os.environ["CODE"], page)
@@ -16,43 +14,25 @@ else:
     client = page[f"connect_{strategy}"](addresses[0] if strategy == "primary" else addresses)
 
 
-def note(line):
-    with open(os.environ["LOG"], "a") as log:
-        print(line, file=log)
-
-
 def count(number):
     try:
         return page["count"](client, counter, number)
     except Exception as error:
-        note(f"{type(error).__name__}: {error}")
+        print(f"{type(error).__name__}: {error}", flush=True)
         raise
 
 
 def work():
-    os.mkdir(os.environ["INSIDE"])
+    os.mkdir("inside")
     time.sleep(0.002)
-    os.rmdir(os.environ["INSIDE"])
+    os.rmdir("inside")
 
 
-def step(number):
+for number in range(1, 20_000):
     if strategy == "locks":
         page["locked"](client, "shared", work)
     else:
         counted = page["retry"](lambda: count(number))
         assert counted == number, f"write {number} has counted {counted}"
-    note("done")
-
-
-try:
-    step(1)
-    print("writing", flush=True)
-    for number in range(2, 20_000):
-        if os.path.exists(stop):
-            break
-        step(number)
-        time.sleep(0.02)
-except Exception:
-    note(f"FATAL {traceback.format_exc()}")
-    raise
-print("all is well")
+    print("done", flush=True)
+    time.sleep(0.02)

@@ -1,16 +1,15 @@
-// Uses ioredis or node-redis (LIBRARY) during planned operations. Arguments: a file, and the ports of the servers or
+// Uses ioredis or node-redis during planned operations. Arguments: the library, a file, and the ports of the servers or
 // Sentinels. It sends all kinds of requests until the file exists, and then prints a report.
-// maintenance.rs judges that, and explains the other variables of the environment.
+// maintenance.rs judges that, and explains the variables of the environment.
 const { setTimeout: pause } = require('timers/promises');
 const fs = require('fs');
 const net = require('net');
 
-const [, , stop, ...ports] = process.argv;
+const [, , name, stop, ...ports] = process.argv;
 const nodes = ports.map((port) => ({ host: '127.0.0.1', port: Number(port) }));
 const mode = process.env.MODE;
 const connections = Number(process.env.CONNECTIONS);
 const protocol = process.env.LISTENS === 'true' ? 3 : 2;
-const name = process.env.LIBRARY;
 // Each connection sends 20 requests in this time, in milliseconds.
 const ROUND = 50;
 const SCRIPT = "return redis.call('INCR', KEYS[1])";

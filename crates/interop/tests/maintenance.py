@@ -1,4 +1,4 @@
-"""Uses redis-py during planned operations. Arguments: a file, and the ports of the servers or Sentinels.
+"""Uses redis-py during planned operations. Arguments: its name, a file, and the ports of the servers or Sentinels.
 
 It sends all kinds of requests until the file exists, and then prints a report.
 maintenance.rs judges that, and explains the variables of the environment."""
@@ -21,7 +21,7 @@ SCRIPT = "return redis.call('INCR', KEYS[1])"
 # Each connection sends 20 requests in this time, in seconds.
 ROUND = 0.05
 
-stop, ports = sys.argv[1], [int(word) for word in sys.argv[2:]]
+stop, ports = sys.argv[2], [int(word) for word in sys.argv[3:]]
 mode, connections = os.environ["MODE"], int(os.environ["CONNECTIONS"])
 options = {} if os.environ["LISTENS"] == "true" else {"protocol": 2}
 # The successful calls: when each ended, how long it took in milliseconds, and the number of its requests.

@@ -7,14 +7,15 @@ const fs = require("node:fs");
 const http = require("node:http");
 const { setTimeout: pause } = require("node:timers/promises");
 
-const [library, ...numbers] = process.argv.slice(2);
-const [producer, worker, jobs] = numbers.map(Number);
+const [library, count, stop, ...ports] = process.argv.slice(2);
+const jobs = Number(count);
+const [producer, worker] = ports.map(Number);
 const expectsFaults = Boolean(process.env.EXPECTS_FAULTS);
 const at = (port) => ({ host: "127.0.0.1", port });
 
 // Calls `round` with the numbers of each round's jobs, and prints the time that it took.
 async function rounds(round) {
-  for (let first = 0; first === 0 || !fs.existsSync(process.env.STOP_FILE); first += jobs) {
+  for (let first = 0; first === 0 || !fs.existsSync(stop); first += jobs) {
     // BullMQ takes a job from a worker that has lost a reply only after a minute.
     const limit = setTimeout(() => assert.fail("the jobs take too long"), expectsFaults ? 100_000 : 50_000);
     const began = performance.now();

@@ -1,6 +1,6 @@
 """Runs jobs of a Python library, with its ordinary settings for one server.
 
-Usage: plain_libraries.py LIBRARY PRODUCER_PORT WORKER_PORT JOBS
+Usage: plain_libraries.py LIBRARY JOBS STOP_FILE PRODUCER_PORT WORKER_PORT
 
 It makes rounds of JOBS jobs until STOP_FILE exists. With EXPECTS_FAULTS, it repeats calls whose connection has broken.
 
@@ -18,10 +18,10 @@ import time
 import redis
 
 if __name__ == "__main__":
-    os.environ.update(LIBRARY=sys.argv[1], PLAIN_PORT=sys.argv[2])
+    os.environ.update(LIBRARY=sys.argv[1], STOP_FILE=sys.argv[3], PLAIN_PORT=sys.argv[4])
     import plain_libraries
 
-    getattr(plain_libraries, "run_" + sys.argv[1])(sys.argv[3], int(sys.argv[4]))
+    getattr(plain_libraries, "run_" + sys.argv[1])(sys.argv[5], int(sys.argv[2]))
     sys.exit()
 
 LIBRARY, PORT = os.environ["LIBRARY"], int(os.environ["PLAIN_PORT"])

@@ -23,10 +23,10 @@ end
 
 if $PROGRAM_NAME == __FILE__
   url = ->(port) { "redis://127.0.0.1:#{port}/0" }
-  jobs = Integer(ARGV[3])
-  ENV["REDIS_URL"] = url.(ARGV[1])
+  jobs = Integer(ARGV[1])
+  ENV["REDIS_URL"] = url.(ARGV[3])
   options = ["-r", File.expand_path(__FILE__), "-c", "2", "-q", "high", "-q", "default"]
-  worker = spawn({ "REDIS_URL" => url.(ARGV[2]) }, "sidekiq", *options, out: :err)
+  worker = spawn({ "REDIS_URL" => url.(ARGV[4]) }, "sidekiq", *options, out: :err)
   $stdout.sync = true
   begin
     0.step(by: jobs) do |first|
@@ -39,7 +39,7 @@ if $PROGRAM_NAME == __FILE__
         sleep 0.02
       end
       puts "round #{Time.now - began}"
-      break if File.exist?(ENV["STOP_FILE"])
+      break if File.exist?(ARGV[2])
     end
   ensure
     Process.kill("KILL", worker)

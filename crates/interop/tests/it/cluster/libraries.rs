@@ -12,6 +12,7 @@ use redis::Commands;
 use redis::cluster::ClusterClient;
 
 use crate::cluster::{form, redis_cli, reshard};
+use crate::compatibility::applications::redis_rs::retry;
 
 /// Starts the counting script of each library in a mode. Also returns the commands with which they count.
 fn start_counters(mode: &str, servers: &[Server]) -> (Vec<BackgroundWriter>, Vec<&'static str>) {
@@ -19,9 +20,7 @@ fn start_counters(mode: &str, servers: &[Server]) -> (Vec<BackgroundWriter>, Vec
     let node = peers::node("ioredis", "failover_ioredis.js").zip(Some("incr"));
     let start = |(mut program, command): (Command, _)| {
         program.arg(mode);
-        let writer = BackgroundWriter::start(program, servers.iter().map(Server::port));
-        assert!(writer.writes(), "{:?}", writer.outcome());
-        (writer, command)
+        (BackgroundWriter::start(program, servers.iter().map(Server::port)), command)
     };
     python.into_iter().chain(node).map(start).unzip()
 }
@@ -51,7 +50,7 @@ fn redis_py_and_ioredis_ride_through_slots_that_move_and_a_failover() {
     await_calls(&[cluster.node(5)], &commands, 10);
     migrate(&cluster, 0, 1);
     for writer in writers {
-        writer.end();
+        println!("{}", writer.end());
     }
 }
 
@@ -64,7 +63,7 @@ fn redis_py_and_ioredis_ride_through_a_failover_under_sentinels() {
     deployment.start(0);
     deployment.await_agreement();
     for writer in writers {
-        writer.end();
+        println!("{}", writer.end());
     }
 }
 
@@ -96,17 +95,11 @@ fn redis_rs_rides_through_a_failover_and_through_slots_that_move() {
 
     nodes.kill(1);
     let killed = Instant::now();
+    // A connection of redis-rs keeps trying the node that it knows, so its user has to open a new one.
+    let mut kept = Some(connection);
     for key in &keys {
-        await_that("the key can be read", || {
-            let value = connection.get::<_, Option<String>>(key);
-            // A connection of redis-rs keeps trying the node that it knows, so its user has to open a new one.
-            if value.is_err()
-                && let Ok(fresh) = client.get_connection()
-            {
-                connection = fresh;
-            }
-            value.map(|value| assert_eq!(value.as_ref(), Some(key))).is_ok()
-        });
+        let value = retry(&mut kept, || client.get_connection(), |it| it.get::<_, Option<String>>(key));
+        assert_eq!(value.unwrap().as_ref(), Some(key));
     }
     println!("all keys were read again {:?} after the kill", killed.elapsed());
 }

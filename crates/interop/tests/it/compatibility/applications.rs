@@ -2,7 +2,7 @@
 //! All libraries share one deployment for each strategy.
 //!
 //! Each client counts with the page's script, and fails if a write is lost or done twice. With locks, it fails if two clients work
-//! at once. `applications.py` and `applications.js` run the page's code. They get a file that tells them to end, the ports, and:
+//! at once. `applications.py` and `applications.js` run the page's code. They get the ports, and these variables:
 //!
 //! | variable | content |
 //! | --- | --- |
@@ -10,24 +10,29 @@
 //! | `STRATEGY` | the end of the name of the function that connects |
 //! | `HOST` | the host of the deployment for production |
 //! | `COUNTER` | the key |
-//! | `INSIDE` | a directory that exists while a client holds the lock |
-//! | `LOG` | a file for a line `done` after each step, each error that the code has met, and `FATAL` if it gives up |
+//!
+//! Each client logs a line `done` after each step, and each error that the code has met. The holder of the lock creates the
+//! directory `inside`.
 
 mod locks;
-mod redis_rs;
+pub(crate) mod redis_rs;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_interop::peers::{BackgroundWriter, node, python};
-use quorate_interop::{Hosts, Shared, Talk, Traffic, await_that, connect, fake, items, kubernetes, localhost, try_ask};
+use quorate_interop::peers::{node, python};
+use quorate_interop::{
+    Hosts, Process, Shared, Talk, Traffic, await_that, connect, fake, kubernetes, localhost, try_ask,
+};
 use redis::{ConnectionLike, RedisResult};
 
 const PAGES: &str =
     concat!(include_str!("../../../../../docs/applications.md"), include_str!("../../../../../docs/howto/locks.md"));
 /// All counters have this hash tag, so one primary has them.
 const TAG: &str = "{orders}";
+const LOCAL: &str = "127.0.0.1";
+const RUST_LOG: &str = "rust.log";
 const BETWEEN_STEPS: Duration = Duration::from_millis(20);
 
 /// The first block of code after a heading.
@@ -56,87 +61,63 @@ fn scripts(strategy: &str) -> [(&'static str, &'static [&'static str]); 3] {
     }
 }
 
-fn note(log: &Path, line: &str) {
-    let mut file = std::fs::OpenOptions::new().create(true).append(true).open(log).unwrap();
-    file.write_all(format!("{line}\n").as_bytes()).unwrap();
-}
-
-/// Runs `faults` while the clients of all libraries work. Each must do some steps before and afterwards.
-fn outlast(local: &Hosts, strategy: &str, ports: &[u16], faults: impl FnOnce(&Logs)) {
-    outlast_at(local.place(), "127.0.0.1", strategy, ports, faults);
-}
-
-/// The same for servers at any host. The clients work in the directory `place`.
-pub(crate) fn outlast_at(place: &Path, host: &str, strategy: &str, ports: &[u16], faults: impl FnOnce(&Logs)) {
-    let inside = &place.join("inside");
-    let log = &place.join("rust.log");
-    let mut running = Vec::new();
-    let mut logs = Logs(vec![log.clone()]);
+/// Runs `faults` while the clients of all libraries work in the directory `place`. Each must do some steps before and afterwards.
+pub(crate) fn outlast(place: &Path, host: &str, strategy: &str, ports: &[u16], faults: impl FnOnce(&mut Clients)) {
+    let mut clients = Clients { scripts: Vec::new(), logs: vec![place.join(RUST_LOG)] };
     for (index, (module, headings)) in scripts(strategy).into_iter().enumerate() {
         let program =
             if module == "redis" { python(module, "applications.py") } else { node(module, "applications.js") };
         let Some(mut program) = program else { continue };
         let log = place.join(format!("{}.log", module.replace('/', "-")));
         program.env("CODE", headings.iter().map(|heading| code(heading)).collect::<String>()).env("ONCE", once());
-        program.env("STRATEGY", strategy).env("COUNTER", format!("{TAG}:{index}"));
-        program.env("INSIDE", inside).env("LOG", &log).env("HOST", host).current_dir(place);
-        let script = BackgroundWriter::start(program, ports.iter().copied());
-        assert!(script.writes(), "{module}: {:?}", script.outcome());
-        running.push(script);
-        logs.0.push(log);
+        program.env("STRATEGY", strategy).env("COUNTER", format!("{TAG}:{index}")).env("HOST", host);
+        program.args(ports.iter().map(u16::to_string)).current_dir(place);
+        clients.scripts.push(Process::logged(&mut program, log.clone()));
+        clients.logs.push(log);
     }
-    let in_rust = |_, traffic: &Traffic| RustClient { place, host, log, inside, traffic }.run(strategy, ports);
+    let in_rust = |_, traffic: &Traffic| RustClient { place, host, traffic }.run(strategy, ports);
     Traffic::during(0..1, in_rust, |_| {
-        logs.await_progress();
-        faults(&logs);
-        logs.await_progress();
+        clients.await_progress();
+        faults(&mut clients);
+        clients.await_progress();
     });
-    for background_writer in running {
-        background_writer.end();
-    }
+    clients.require_scripts();
 }
 
-/// The log of each client.
-pub(crate) struct Logs(Vec<PathBuf>);
+pub(crate) struct Clients {
+    scripts: Vec<Process>,
+    /// Those of the scripts, and that of the client in Rust.
+    logs: Vec<PathBuf>,
+}
 
-impl Logs {
-    /// For each client, the number of lines of its log with this word. Fails at once if a script has given up.
-    fn count(&self, word: &str) -> Vec<usize> {
-        let count = |path: &PathBuf| {
-            let log = std::fs::read_to_string(path).unwrap_or_default();
-            assert!(!log.contains("FATAL"), "{}:\n{}", path.display(), log.replace("done\n", ""));
-            log.lines().filter(|line| line.contains(word)).count()
-        };
-        self.0.iter().map(count).collect()
+impl Clients {
+    fn require_scripts(&mut self) {
+        assert!(!self.scripts.iter_mut().any(Process::has_ended), "a script has given up");
     }
 
-    fn await_progress(&self) {
+    /// For each client, the number of lines of its log with this word. Fails at once if a script has given up.
+    fn count(&mut self, word: &str) -> Vec<usize> {
+        self.require_scripts();
+        let logs = self.logs.iter().map(|path| std::fs::read_to_string(path).unwrap_or_default());
+        logs.map(|log| log.lines().filter(|line| line.contains(word)).count()).collect()
+    }
+
+    fn await_progress(&mut self) {
         let before = self.count("done");
         let have_gone_on = || self.count("done").iter().zip(&before).all(|(now, before)| *now >= before + 3);
         await_that("each client has done three more steps", have_gone_on);
     }
 }
 
-impl Drop for Logs {
-    fn drop(&mut self) {
-        for path in self.0.iter().filter(|_| std::thread::panicking()) {
-            let log = std::fs::read_to_string(path).unwrap_or_default();
-            eprintln!("{} ends with {:#?}", path.display(), log.lines().rev().take(5).collect::<Vec<_>>());
-        }
-    }
-}
-
 struct RustClient<'t> {
     place: &'t Path,
     host: &'t str,
-    log: &'t Path,
-    inside: &'t Path,
     traffic: &'t Traffic,
 }
 
 impl RustClient<'_> {
     fn run(&self, strategy: &str, ports: &[u16]) {
-        let urls: Vec<String> = ports.iter().map(|port| format!("redis://127.0.0.1:{port}")).collect();
+        let urls: Vec<String> = ports.iter().map(|port| format!("redis://{}:{port}", self.host)).collect();
         let urls: Vec<&str> = urls.iter().map(String::as_str).collect();
         match strategy {
             "production" => self.count(|| redis_rs::connect_production(self.host, &self.place.join("shop"))),
@@ -147,10 +128,15 @@ impl RustClient<'_> {
         }
     }
 
+    fn note(&self, line: &str) {
+        let mut file = std::fs::OpenOptions::new().create(true).append(true).open(self.place.join(RUST_LOG)).unwrap();
+        file.write_all(format!("{line}\n").as_bytes()).unwrap();
+    }
+
     fn repeat(&self, mut step: impl FnMut(u64)) {
         for number in (1..20_000).take_while(|_| self.traffic.goes_on()) {
             step(number);
-            note(self.log, "done");
+            self.note("done");
             std::thread::park_timeout(BETWEEN_STEPS);
         }
     }
@@ -160,7 +146,7 @@ impl RustClient<'_> {
         self.repeat(|number| {
             let request = |connection: &mut C| {
                 let count = redis_rs::count(connection, once(), &format!("{TAG}:rust"), &number.to_string());
-                count.inspect_err(|error| note(self.log, error.code().unwrap_or(error.category())))
+                count.inspect_err(|error| self.note(error.code().unwrap_or(error.category())))
             };
             assert_eq!(redis_rs::retry(&mut kept, &connect, request).unwrap(), number);
         });
@@ -172,9 +158,9 @@ impl RustClient<'_> {
         let mut last = None;
         self.repeat(|_| {
             let work = async |token| {
-                std::fs::create_dir(self.inside).expect("another client holds the lock");
+                std::fs::create_dir(self.place.join("inside")).expect("another client holds the lock");
                 assert!(std::mem::replace(&mut last, token) < token, "the fencing token has not grown");
-                std::fs::remove_dir(self.inside).unwrap();
+                std::fs::remove_dir(self.place.join("inside")).unwrap();
             };
             runtime.block_on(locks::locked(&redlock, "shared", work)).unwrap();
         });
@@ -193,10 +179,6 @@ fn proxy(target: Shared<u16>) -> u16 {
     address.port()
 }
 
-fn figure(port: u16, name: &str) -> Option<u64> {
-    quorate_interop::field(&try_ask(localhost(port), "INFO replication"), name).parse().ok()
-}
-
 fn chaos(local: &Hosts, fault: &str, port: u16) {
     local.must(&format!("chaos {fault} {port}"));
 }
@@ -207,20 +189,20 @@ fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
     let primary = local.first_port();
     let replicas = [local.first_port() + 1, local.first_port() + 2];
     let target = Shared::from(primary);
-    outlast(&local, "primary", &[proxy(target.clone())], |logs| {
+    outlast(local.place(), LOCAL, "primary", &[proxy(target.clone())], |clients| {
         // Writes that are under way end with UNCOMMITTED, and later ones with NOREPLICAS.
         for port in &replicas {
             chaos(&local, "pause", *port);
         }
-        await_that("each client is refused", || !logs.count("NOREPLICAS").contains(&0));
+        await_that("each client is refused", || !clients.count("NOREPLICAS").contains(&0));
         for port in &replicas {
             chaos(&local, "heal", *port);
         }
-        logs.await_progress();
-        await_that("both replicas are members", || figure(primary, "sync_repl_members") == Some(3));
+        clients.await_progress();
+        await_that("both replicas are members", || connect(primary).info("sync_repl_members") == "3");
 
         chaos(&local, "kill", primary);
-        let best = replicas.into_iter().max_by_key(|port| figure(*port, "slave_repl_offset")).unwrap();
+        let best = replicas.into_iter().max_by_key(|port| connect(*port).figure("slave_repl_offset")).unwrap();
         connect(best).order("REPLICAOF NO ONE");
         *target.lock() = best;
     });
@@ -229,17 +211,15 @@ fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
 #[test]
 fn under_sentinels_the_code_outlasts_a_failover() {
     let local = Hosts::up("sentinel --durable");
-    outlast(&local, "sentinels", &[1000, 1001, 1002].map(|offset| local.first_port() + offset), |_| {
-        let named = connect(local.first_port() + 1000).reply("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster");
-        chaos(&local, "kill", items(&named)[1].text().parse().unwrap());
-    });
+    let ports = [1000, 1001, 1002].map(|offset| local.first_port() + offset);
+    outlast(local.place(), LOCAL, "sentinels", &ports, |_| drop(local.must("chaos kill primary")));
 }
 
 #[test]
 fn in_a_cluster_the_code_outlasts_a_failover() {
     let local = Hosts::up("cluster --durable");
     let ports: Vec<u16> = (local.first_port()..).take(6).collect();
-    outlast(&local, "cluster", &ports, |_| {
+    outlast(local.place(), LOCAL, "cluster", &ports, |_| {
         let serves = |port: &&u16| try_ask(localhost(**port), &format!("GET {TAG}:rust")).parse::<u64>().is_ok();
         await_that("a node serves the counters", || ports.iter().any(|port| serves(&port)));
         chaos(&local, "kill", *ports.iter().find(serves).unwrap());
@@ -250,7 +230,7 @@ fn in_a_cluster_the_code_outlasts_a_failover() {
 fn the_locks_of_all_libraries_exclude_each_other_and_outlast_a_server() {
     let local = Hosts::up("redlock");
     let ports: Vec<u16> = (local.first_port()..).take(5).collect();
-    outlast(&local, "locks", &ports, |_| chaos(&local, "kill", ports[0]));
+    outlast(local.place(), LOCAL, "locks", &ports, |_| chaos(&local, "kill", ports[0]));
 }
 
 /// `production/examples.rs` runs these programs. The indentation may differ.

@@ -20,16 +20,14 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use quorate_interop::cluster::keys_in;
+use quorate_interop::cluster::{keys_in, shares};
 use quorate_interop::peers::{self, BackgroundWriter};
 use quorate_interop::sentinels::NAME;
 use quorate_interop::writers::{Plan, Writers};
 use quorate_interop::{
-    Hosts, Make, Ran, Server, Shared, TIMEOUT, Wire, await_that, cluster, free_port, is_measurement, size, tests,
+    Hosts, Make, Ran, Server, Shared, TIMEOUT, Wire, await_that, free_port, is_measurement, size, tests,
 };
 use serde_json::{Value, json};
-
-const SERVER: &str = "repl-diskless-sync-delay 0\nenable-debug-command yes";
 
 fn make() -> Make {
     if std::env::var_os("MAINTENANCE_VALKEY").is_some() { Make::Valkey } else { Make::Ours }
@@ -69,7 +67,7 @@ impl Clients {
             ("node-redis", peers::node("@redis/client", "maintenance.js"), "22"),
         ] {
             let Some(mut program) = program.filter(|_| kind != Kind::Bare) else { continue };
-            program.envs([("LIBRARY", name), ("MODE", mode), ("CONNECTIONS", size("3", connections))]);
+            program.arg(name).envs([("MODE", mode), ("CONNECTIONS", size("3", connections))]);
             program.env("LISTENS", (kind == Kind::Libraries).to_string());
             libraries.push((name, BackgroundWriter::start(program, seeds.iter().map(Server::port))));
         }
@@ -101,8 +99,9 @@ impl Clients {
             assert!(bare.latency(0.999) <= Duration::from_millis(50));
         }
         for (name, library) in self.libraries {
-            let report = library.outcome().unwrap_or_else(|output| panic!("{name}: {output}"));
-            judge(name, &serde_json::from_str(&report).unwrap(), &self.starts.get());
+            let output = library.end();
+            let report = output.lines().next().unwrap();
+            judge(name, &serde_json::from_str(report).unwrap(), &self.starts.get());
         }
     }
 }
@@ -142,7 +141,8 @@ fn pair() -> [Server; 2] {
     let port = free_port();
     let start = |ip: &str, lines: &str| {
         let address = SocketAddr::new(ip.parse().unwrap(), port);
-        Server::configured_at(address, make(), &format!("{SERVER}\nreplica-announce-ip {ip}\n{lines}"))
+        let lines = format!("repl-diskless-sync-delay 0\nreplica-announce-ip {ip}\n{lines}");
+        Server::configured_at(address, make(), &lines)
     };
     let servers = [start("127.0.0.1", ""), start("127.0.0.2", &format!("replicaof 127.0.0.1 {port}"))];
     servers[1].await_link();
@@ -215,12 +215,9 @@ fn maintain_sentinels(kind: Kind) {
     clients.end(&deployment[deployment.primary()]);
 }
 
-/// Starts a cluster of `primaries` primaries with one replica each.
-fn cluster(primaries: usize) -> Hosts {
-    let lines = format!("{SERVER}\nshutdown-on-sigterm failover\ncluster-enabled yes");
-    let node = |_| Server::configured(make(), &format!("{lines}\ncluster-port {}", free_port()));
-    let nodes = Hosts::of((0..2 * primaries).map(node).collect());
-    cluster::create(&nodes, 1);
+/// Starts three primaries with one replica each.
+fn cluster() -> Hosts {
+    let nodes = Hosts::mixed(&[make(); 6], &shares(3), &["--shutdown-on-sigterm", "failover"]).unwrap();
     await_cluster(&nodes);
     nodes
 }
@@ -238,7 +235,7 @@ fn move_slots(source: &Server, target: &Server, (first, last): (u16, u16)) {
 }
 
 fn maintain_cluster(kind: Kind) {
-    let mut nodes = cluster(3);
+    let mut nodes = cluster();
     let clients = Clients::start("cluster", kind, &nodes, &nodes);
     // Each primary gives all its slots to the next. The first one never has none.
     for (source, slots) in [(0, (0, 2999)), (1, (5461, 10921)), (2, (10922, 16383)), (0, (3000, 5460))] {
@@ -324,7 +321,7 @@ fn the_parsers_of_client_libraries_understand_every_message() {
         listener.await_message(name);
     }
 
-    let nodes = cluster(3);
+    let nodes = cluster();
     let mut listeners: Vec<Listener> = nodes.iter().map(Listener::connect).collect();
     move_slots(&nodes[0], &nodes[1], (1000, 1999));
     // Only the node that gives the slots away sends messages.

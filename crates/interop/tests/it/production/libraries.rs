@@ -9,7 +9,7 @@ use redis::cluster::ClusterClient;
 use redis::sentinel::{SentinelClient, SentinelClientBuilder, SentinelServerType};
 use redis::{Client, Commands as _, ConnectionAddr, TlsCertificates, TlsMode};
 
-use crate::compatibility::applications::outlast_at;
+use crate::compatibility::applications::outlast;
 
 const HOSTS: [usize; 3] = [1, 2, 3];
 /// Names the file that stands for /etc/hosts.
@@ -125,7 +125,7 @@ fn sentinel_clients_and_cluster_clients_outlast_a_failover() {
     assert!(HOSTS.map(switch_to).contains(&event), "{event}");
     await_writes(&shop, replica);
     for writer in writers {
-        writer.end();
+        println!("{}", writer.end());
     }
 }
 
@@ -136,7 +136,7 @@ fn the_code_for_applications_connects_as_it_stands_and_outlasts_a_failover() {
     let [primary, replica, _] = shop.roles();
     let host = format!("{}.{replica}", shop.network);
     let place = shop.place().to_owned();
-    outlast_at(&place, &host, "production", &[], |_| shop.kill(primary));
+    outlast(&place, &host, "production", &[], |_| shop.kill(primary));
 }
 
 /// Whether the replies by which a library sets itself up have this version.
