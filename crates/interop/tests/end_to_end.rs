@@ -5,7 +5,7 @@
 
 use std::process::Stdio;
 
-use quorate_interop::{Hosts, Process, Talk as _, await_that, connect, free_port, quorate};
+use quorate_interop::{Hosts, Process, Talk as _, await_result, await_that, connect, free_port, quorate};
 
 /// Keys in each round of writes.
 const KEYS: usize = 200;
@@ -28,36 +28,23 @@ impl Store {
     }
 
     /// The replies to requests that may run twice.
-    fn ask(&self, requests: impl IntoIterator<Item = String>) -> Vec<String> {
-        let mut client = connect(self.port);
-        let mut replies = Vec::new();
-        for request in requests {
-            await_that("the store answers", || {
-                let reply = client.ask(&request);
-                if is_unanswered(&reply) {
-                    client = connect(self.port);
-                    return false;
-                }
-                replies.push(reply);
-                true
-            });
-        }
-        replies
+    fn ask(&self, requests: &str) -> String {
+        await_result("the store answers", || connect(self.port).ask(requests), |replies| !is_unanswered(replies))
     }
 
     /// Returns when all writes are acknowledged.
     fn write(&self, round: &str) {
-        assert_eq!(self.ask((0..KEYS).map(|number| format!("SET {round}:{number} {number}"))), ["OK"; KEYS]);
+        assert_eq!(self.ask(&for_keys(|number| format!("SET {round}:{number} {number}"))), ["OK"; KEYS].join("; "));
     }
 
     /// Checks that the store has the keys of these rounds, and no others.
     #[track_caller]
     fn require(&self, rounds: &[&str]) {
         for round in rounds {
-            let values = self.ask((0..KEYS).map(|number| format!("GET {round}:{number}")));
-            assert_eq!(values, Vec::from_iter((0..KEYS).map(|number| number.to_string())), "{round}");
+            let values = self.ask(&for_keys(|number| format!("GET {round}:{number}")));
+            assert_eq!(values, for_keys(|number| number.to_string()), "{round}");
         }
-        assert_eq!(self.ask(["DBSIZE".to_owned()]), [(rounds.len() * KEYS).to_string()]);
+        assert_eq!(self.ask("DBSIZE"), (rounds.len() * KEYS).to_string());
     }
 
     /// Flushes once, because a restore undoes only the last flush.
@@ -65,7 +52,7 @@ impl Store {
         await_that("the store is empty", || {
             let reply = connect(self.port).ask("FLUSHALL");
             assert!(reply == "OK" || is_unanswered(&reply), "{reply}");
-            self.ask(["DBSIZE".to_owned()]) == ["0"]
+            self.ask("DBSIZE") == "0"
         });
     }
 
@@ -80,22 +67,17 @@ impl Store {
     }
 }
 
+/// A request or a reply for each key of a round.
+fn for_keys(text: impl Fn(usize) -> String) -> String {
+    Vec::from_iter((0..KEYS).map(text)).join("; ")
+}
+
 fn is_unanswered(reply: &str) -> bool {
     ["LOADING", "UNCOMMITTED", "NOREPLICAS", "closed"].iter().any(|word| reply.contains(word))
 }
 
 #[test]
-fn acknowledged_writes_survive_the_primary() {
-    let store = Store::up();
-    store.write("before");
-    store.local.must("chaos kill primary");
-    store.require(&["before"]);
-    store.write("after");
-    store.require(&["before", "after"]);
-}
-
-#[test]
-fn a_backup_follows_a_failover_and_undoes_a_flush_in_a_new_store() {
+fn acknowledged_writes_survive_the_primary_and_their_backup_undoes_a_flush_in_a_new_store() {
     let store = Store::up();
     store.write("copied");
     let mut run = quorate(&format!("backup run {} archive --dir spool --upload-every 200ms", store.address()));
@@ -103,7 +85,9 @@ fn a_backup_follows_a_failover_and_undoes_a_flush_in_a_new_store() {
     store.await_backup();
     store.write("streamed");
     store.local.must("chaos kill primary");
+    store.require(&["copied", "streamed"]);
     store.write("after-failover");
+    store.require(&["copied", "streamed", "after-failover"]);
     store.await_backup();
     store.flush();
     store.await_backup();
