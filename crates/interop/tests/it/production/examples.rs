@@ -5,7 +5,6 @@
 //! | `QUORATE_EXAMPLES` | `all`, or some of `spring,redisson,jedis,goredis,rueidis`. Without it, only the first test runs, with two |
 //! | `QUORATE_FAULTS`, `QUORATE_SEED` | the number of faults behind the proxy, and the choice of their hosts |
 //! | `QUORATE_FAULT_KINDS` | some of `kill,freeze,cut,handover,blip`, which take turns. A `blip` cuts the proxy off for 1 s |
-//! | `QUORATE_UP` | further options of `quorate up`, such as `--binary redis-server` |
 
 use std::process::Command;
 use std::time::Duration;
@@ -13,9 +12,7 @@ use std::time::Duration;
 use quorate_interop::examples::{ALL, Example, await_steps, build, take_findings};
 use quorate_interop::harness::are_possible;
 use quorate_interop::harness::fault::{Fault, between};
-use quorate_interop::{
-    Hosts, Talk, assert_in_time, is_redis_installed, localhost, setting, skip_unless, tests, try_ask,
-};
+use quorate_interop::{Hosts, Talk, assert_in_time, is_redis_installed, localhost, setting, skip_unless, tests};
 use quorate_stdx::Rng;
 
 use super::exactly_once::{draw_host, start_apart};
@@ -148,11 +145,6 @@ tests! {
     as_cluster_clients_the_examples_outlast_a_failover_of_a_store => outlast_at_a_store("cluster", 6380);
 }
 
-fn up(strategy: &str, directives: &str) -> Hosts {
-    let options = std::env::var("QUORATE_UP").unwrap_or_default();
-    Hosts::up(&format!("{strategy} {options} {directives}"))
-}
-
 fn addresses(first_port: u16, count: usize) -> Vec<String> {
     (first_port..).take(count).map(|port| localhost(port).to_string()).collect()
 }
@@ -160,11 +152,9 @@ fn addresses(first_port: u16, count: usize) -> Vec<String> {
 /// The clients know `count` ports, which begin `offset` above that of the first server.
 fn outlast_in_a_trial(strategy: &str, directives: &str, offset: u16, count: usize) {
     let Some(mut programs) = chosen().and_then(Programs::build) else { return };
-    let local = up(strategy, directives);
-    let is_primary = |port: &u16| try_ask(localhost(*port), "INFO replication").contains("role:master");
-    let primary = (local.first_port()..).take(6).find(is_primary).unwrap();
+    let local = Hosts::up(&format!("{strategy} {directives}"));
     let examples = programs.start(strategy, &addresses(local.first_port() + offset, count), None);
-    outlast(examples, || drop(local.must(&format!("chaos kill {primary}"))));
+    outlast(examples, || drop(local.must("chaos kill primary")));
 }
 
 tests! {
@@ -177,7 +167,7 @@ tests! {
 fn majority_locks_outlast_two_of_five_independent_servers() {
     let names = vec!["redisson-redlock".to_owned(), "goredis".to_owned()];
     let Some(mut programs) = chosen().and_then(|_| Programs::build(names)) else { return };
-    let local = up("redlock", "");
+    let local = Hosts::up("redlock");
     let examples = programs.start("independent", &addresses(local.first_port(), 5), None);
     require_exclusion(&outlast(examples, || {
         local.must("chaos kill server-1");
