@@ -34,6 +34,21 @@ fn await_healthy(port: u16, nodes: usize) {
     await_result("the page shows healthy nodes", || state(port), is_healthy);
 }
 
+/// The latency on the dashboard must include the wait of each command for its commit.
+fn await_latency_of_commits(port: u16, plain_port: u16) {
+    let mut connection = redis::Client::open(("127.0.0.1", plain_port)).unwrap().get_connection().unwrap();
+    let mut writes = redis::pipe();
+    for _ in 0..50 {
+        writes.set("key", "value");
+    }
+    // A SET alone takes a few microseconds. One wait for each pipeline would not move the median.
+    let has_waited = |node: &Value| node["recent"]["p50"].as_f64() > Some(64.0);
+    await_that("the median shows the wait", || {
+        writes.exec(&mut connection).is_ok()
+            && state(port)["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(has_waited))
+    });
+}
+
 #[test]
 fn the_readme_s_one_command_leads_to_a_dashboard_and_an_address_that_outlives_the_primary() {
     let readme = std::fs::read_to_string(repository("README.md")).unwrap();
@@ -46,6 +61,7 @@ fn the_readme_s_one_command_leads_to_a_dashboard_and_an_address_that_outlives_th
     // The first screen shows no election of the balance.
     assert!(!said.contains("coordinat") && !said.contains("balance starting"), "{said}");
     await_healthy(port, 3);
+    await_latency_of_commits(port, plain);
     connect(plain).order("SET hello world");
     local.must("chaos kill primary");
     assert_eq!(connect(plain).ask("GET hello"), "world");
@@ -167,17 +183,11 @@ fn cut_around_a_paused_node(local: &Hosts) {
 
 #[test]
 fn what_is_no_node_or_none_of_ours_is_not_cut_off() {
-    Hosts::for_trial().tool("chaos partition server-1").require_refusal("there is no deployment in quorate-local");
     skip_unless!(is_redis_installed());
     let local = Hosts::up("replication --nodes 2 --binary redis-server -- --repl-diskless-sync-delay 0");
     local.tool("chaos partition server-7").require_refusal("there is no server-7, only server-1, server-2");
     local.tool("chaos partition server-1").require_refusal("only nodes of Quorate can");
     assert!(!local.must("chaos list").contains("is cut off"));
-}
-
-#[test]
-fn durable_writes_need_a_replica_for_each_primary() {
-    Hosts::for_trial().tool("up cluster --nodes 3 --durable").require_refusal("raise --nodes to 6");
 }
 
 #[test]
@@ -275,22 +285,4 @@ fn up_says_that_port_6379_is_taken_and_names_another() {
         await_that("that port takes a write", || try_ask(localhost(6390), "SET hello world") == "OK");
     };
     Lan::create(2).unwrap().within(0, in_own_network).unwrap();
-}
-
-#[test]
-fn the_latency_on_the_dashboard_includes_the_wait_of_each_command_for_its_commit() {
-    let port = free_port();
-    let plain_port = free_port();
-    let _local = Hosts::up(&format!("--dashboard {port} --plain-port {plain_port}"));
-    let mut connection = redis::Client::open(("127.0.0.1", plain_port)).unwrap().get_connection().unwrap();
-    let mut writes = redis::pipe();
-    for _ in 0..50 {
-        writes.set("key", "value");
-    }
-    // A SET alone takes a few microseconds. One wait for each pipeline would not move the median.
-    let has_waited = |node: &Value| node["recent"]["p50"].as_f64() > Some(64.0);
-    await_that("the median shows the wait", || {
-        writes.exec(&mut connection).is_ok()
-            && state(port)["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(has_waited))
-    });
 }

@@ -213,7 +213,7 @@ fn the_only_copy_replaces_an_empty_primary_also_from_the_end_of_a_chain() {
 }
 
 #[test]
-fn a_vote_that_can_not_be_saved_is_not_given() {
+fn a_vote_that_can_not_be_saved_is_not_given_and_a_file_that_was_cut_off_starts_no_sentinel() {
     let mut deployment = Hosts::watched(&[Ours; 2], &[Ours; 1], "").unwrap();
     let sentinel = &mut deployment.sentinels[0];
     // A directory replaces the file, because root could write to any file.
@@ -234,12 +234,7 @@ fn a_vote_that_can_not_be_saved_is_not_given() {
     // After a restart, the Sentinel must remember its vote and give no other in the same epoch.
     sentinel.restart();
     assert_eq!(vote(sentinel, &ID.replace('0', "a")), "*");
-}
 
-#[test]
-fn a_configuration_that_was_cut_off_starts_no_sentinel() {
-    let mut deployment = Hosts::watched(&[Ours; 2], &[Ours; 1], "").unwrap();
-    let sentinel = &mut deployment.sentinels[0];
     sentinel.order("SENTINEL FLUSHCONFIG");
     sentinel.kill();
     let text = std::fs::read(sentinel.file()).unwrap();

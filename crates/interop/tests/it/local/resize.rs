@@ -100,14 +100,17 @@ fn a_dead_server_is_removed_and_the_last_one_stays() {
 }
 
 #[test]
-fn without_an_address_and_a_deployment_the_views_say_what_to_give() {
+fn without_a_deployment_or_with_options_that_do_not_fit_each_command_says_what_to_give() {
     let local = Hosts::for_trial();
     for view in ["status", "top", "dashboard"] {
         let ran = local.tool(view);
         ran.require(64, "no deployment in quorate-local");
         ran.require(64, "HOST:PORT");
     }
+    local.tool("chaos partition server-1").require_refusal("there is no deployment in quorate-local");
     local.tool("up sentinel --self-forming").require_refusal("only a cluster");
+    local.tool("up cluster --nodes 3 --durable").require_refusal("raise --nodes to 6");
+    local.tool("up cluster -- --dir data").require_refusal("can't share --dir");
 }
 
 #[test]
@@ -130,7 +133,6 @@ fn a_password_among_the_directives_works_with_replicas_sentinels_and_all_tools()
             assert_eq!(client.ask("CONFIG GET maxmemory"), "[maxmemory 67108864]");
         }
     }
-    Hosts::for_trial().tool("up cluster -- --dir data").require_refusal("can't share --dir");
 }
 
 #[test]

@@ -74,8 +74,7 @@ fn follow(text: &str, check: &str) {
     let mut command = Command::new("timeout");
     command.args(["150", "sh", "-c", &script]).env("PATH", path).env_remove("REDISCLI_AUTH");
     let ran = Ran::of(command.current_dir(local.place()));
-    // The servers must end even if a command has failed.
-    local.tool("down --delete");
+    // Servers outside of the trial must end even if a command has failed.
     for port in [base, base + 1000] {
         drop(try_ask(localhost(port), "SHUTDOWN NOSAVE"));
     }

@@ -22,14 +22,6 @@ fn after_a_start_without_proof_locks_are_refused_until_the_longest_is_over() {
     let server = Server::start(&["--lock-quarantine", "1500"]);
     await_that("the quarantine ends", || server.ask("SET r token NX PX 60000") == "OK");
     assert!(started.elapsed() >= Duration::from_millis(1500));
-    let server = Server::start(&["--lock-quarantine", "10m"]);
-    assert!(refuses_locks(&server));
-    assert!(tool(&format!("status {}", server.address())).out.contains("lock-quarantine"));
-    // Some libraries take the lock in a script.
-    assert!(server.ask("EVAL return(redis.call('set',KEYS[1],'token','PX',100)) 1 r").contains("QUARANTINE"));
-    assert!(server.ask("EVAL return(redis.call('hincrby',KEYS[1],'me',1)) 1 r").contains("QUARANTINE"));
-    server.order("CONFIG SET lock-quarantine 0");
-    await_that("CONFIG SET ends the quarantine", || server.ask("SET r token NX PX 60000") == "OK");
 }
 
 #[test]
@@ -45,8 +37,12 @@ fn a_proof_ends_with_the_time_of_the_quarantine() {
 
 #[test]
 fn a_shutdown_that_saved_everything_is_proof_for_one_start() {
-    let mut server = Server::start(&["--lock-quarantine", "600000"]);
+    let mut server = Server::start(&["--lock-quarantine", "10m"]);
     assert!(refuses_locks(&server), "a server without earlier state must refuse locks");
+    assert!(tool(&format!("status {}", server.address())).out.contains("lock-quarantine"));
+    // Some libraries take the lock in a script.
+    assert!(server.ask("EVAL return(redis.call('set',KEYS[1],'token','PX',100)) 1 r").contains("QUARANTINE"));
+    assert!(server.ask("EVAL return(redis.call('hincrby',KEYS[1],'me',1)) 1 r").contains("QUARANTINE"));
     let save_and_restart = |server: &mut Server| {
         assert_eq!(server.ask("SHUTDOWN SAVE"), "closed");
         assert!(server.await_end());
@@ -55,7 +51,7 @@ fn a_shutdown_that_saved_everything_is_proof_for_one_start() {
     save_and_restart(&mut server);
     assert!(refuses_locks(&server), "a restart must not end the quarantine");
     server.order("CONFIG SET lock-quarantine 0");
-    await_that("the quarantine ends", || server.ask("SET other token PX 1") == "OK");
+    await_that("CONFIG SET ends the quarantine", || server.ask("SET other token NX PX 1") == "OK");
     server.order("CONFIG SET lock-quarantine 10m");
     save_and_restart(&mut server);
     assert_eq!(server.ask("SET r token NX PX 1000"), "OK", "a server that saved everything must grant locks");
