@@ -75,14 +75,6 @@ async function main() {
   console.log("all is well");
 }
 
-const timer = setTimeout(() => {
-  console.error("timed out");
-  process.exit(1);
-}, 2 * TIMEOUT);
-main().then(
-  () => clearTimeout(timer),
-  (error) => {
-    console.error(error);
-    process.exit(1);
-  },
-);
+setTimeout(() => assert.fail("timed out"), 2 * TIMEOUT).unref();
+// Node.js prints an error that nothing catches, and exits with 1.
+main();

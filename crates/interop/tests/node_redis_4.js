@@ -47,7 +47,5 @@ async function main() {
   console.log("all is well");
 }
 
-main().catch((error) => {
-  console.error(error);
-  process.exit(1);
-});
+// Node.js prints an error that nothing catches, and exits with 1.
+main();

@@ -37,10 +37,7 @@ async function main() {
   locks.on('error', () => {}); // failed votes, which the client repeats
   await Promise.all(Array.from({ length: CONTENDERS }, () => contend(locks, witness)));
   for (const client of [witness, ...clients]) client.disconnect();
-  console.log('all is well');
 }
 
-main().catch((error) => {
-  console.error(error);
-  process.exit(1);
-});
+// Node.js prints an error that nothing catches, and exits with 1.
+main();

@@ -31,4 +31,3 @@ for thread in threads:
     thread.start()
 for thread in threads:
     thread.join()
-print("all is well")
