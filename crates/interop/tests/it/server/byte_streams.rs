@@ -10,6 +10,8 @@ use quorate_client::{Client, Reply};
 use quorate_interop::{Hosts, Make, Server, TIMEOUT, Talk, Wire, await_data, pause, setting};
 use quorate_stdx::Rng;
 
+use super::one_of;
+
 /// `S` stands for the key of a string, `L` for that of a list, and `V` for a value. `;` separates requests.
 const REQUESTS: &[&str] = &[
     "SET S V",
@@ -64,30 +66,26 @@ struct Stream {
     ending: Ending,
 }
 
-fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
-    from[rng.below(from.len() as u64) as usize]
-}
-
 impl Stream {
     fn draw(seed: u64) -> Stream {
         let rng = &mut Rng::new(seed);
         let ending = match rng.below(5) {
             0 => Ending::ByServer(format!("QUIT\r\nSET {seed}:s0 late\r\n")),
-            1 => Ending::ByServer(pick(rng, INVALID).to_owned()),
-            2 => Ending::HalfClose(pick(rng, &["", "PIN", "*2\r\n$3\r\nGET\r\n$5\r\nab", "\r"])),
+            1 => Ending::ByServer(one_of(rng, INVALID).to_owned()),
+            2 => Ending::HalfClose(one_of(rng, &["", "PIN", "*2\r\n$3\r\nGET\r\n$5\r\nab", "\r"])),
             _ => Ending::Close,
         };
         // The kernel discards bytes that it has not sent yet when a client closes with unread replies.
         let (most_requests, longest) =
-            if ending == Ending::Close { (20, 100) } else { (60, pick(rng, &[100, 300_000])) };
+            if ending == Ending::Close { (20, 100) } else { (60, one_of(rng, &[100, 300_000])) };
         let mut stream = Stream { seed, bytes: Vec::new(), cuts: Vec::new(), ending };
         for _ in 0..=rng.below(most_requests) {
             let blocks = matches!(stream.ending, Ending::ByServer(_)) && rng.below(20) == 0;
-            for request in (if blocks { BLOCKING } else { pick(rng, REQUESTS) }).split(';') {
+            for request in (if blocks { BLOCKING } else { one_of(rng, REQUESTS) }).split(';') {
                 stream.add(rng, request, longest);
             }
         }
-        stream.cuts = (0..pick(rng, &[0, 1, 3, 12])).map(|_| rng.below(stream.bytes.len() as u64) as usize).collect();
+        stream.cuts = (0..one_of(rng, &[0, 1, 3, 12])).map(|_| rng.below(stream.bytes.len() as u64) as usize).collect();
         stream.cuts.sort_unstable();
         stream
     }
@@ -98,14 +96,14 @@ impl Stream {
             "S" | "L" => format!("{}:{}{}", self.seed, word.to_lowercase(), rng.below(KEYS)),
             "l0" => format!("{}:l0", self.seed),
             "V" if rng.below(12) == 0 => "v".repeat(rng.below(longest) as usize),
-            "V" => pick(rng, &["1", "", "two words", "\r\n", "*1\r\n$4\r\nPING\r\n", "\"quoted\""]).to_owned(),
+            "V" => one_of(rng, &["1", "", "two words", "\r\n", "*1\r\n$4\r\nPING\r\n", "\"quoted\""]).to_owned(),
             _ => word.to_owned(),
         };
         let words: Vec<String> = request.split(' ').map(word).collect();
         let text = if rng.below(3) == 0 && words.iter().all(|word| word.len() < 1000) {
             let is_bare = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte > b'\'');
             let quoted = words.iter().map(|word| if is_bare(word) { word.clone() } else { format!("{word:?}") });
-            quoted.collect::<Vec<_>>().join(pick(rng, &[" ", "  ", "\t"])) + pick(rng, &["\r\n", "\n", " \r\n"])
+            quoted.collect::<Vec<_>>().join(one_of(rng, &[" ", "  ", "\t"])) + one_of(rng, &["\r\n", "\n", " \r\n"])
         } else {
             let strings = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
             format!("*{}\r\n{}", words.len(), strings.collect::<String>())
@@ -113,7 +111,7 @@ impl Stream {
         self.bytes.extend_from_slice(text.as_bytes());
         // Redis would apply SKIP to the empty request.
         if rng.below(4) == 0 && !request.ends_with("SKIP") {
-            self.bytes.extend_from_slice(pick(rng, EMPTY).as_bytes());
+            self.bytes.extend_from_slice(one_of(rng, EMPTY).as_bytes());
         }
     }
 

@@ -8,10 +8,11 @@ mod requests;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_data, await_that, pause, setting, shown};
+use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_data, await_that, items, pause, setting, shown};
 use quorate_stdx::Rng;
 
 use super::{Words, exchange, pipeline, sum, words};
+use crate::server::one_of;
 
 /// Requests of one seed. Each seed begins with the same data.
 const SESSION: u64 = 1000;
@@ -50,10 +51,7 @@ impl Pair {
     /// Compares the messages that two subscribers have got since the last call. Only each channel has an order.
     fn compare_messages(&mut self, place: &str) {
         self.redis.send("ping");
-        let parts = |reply: Reply| match reply {
-            Reply::Array(items) => Vec::from_iter(items.iter().map(shown)),
-            other => panic!("{place}: {other:?}"),
-        };
+        let parts = |reply: Reply| Vec::from_iter(items(&reply).iter().map(shown));
         let messages = std::iter::repeat_with(|| parts(self.redis.receive().unwrap()));
         let mut expected = Vec::from_iter(messages.take_while(|message| message[0] != "pong"));
         let mut next =
@@ -69,8 +67,7 @@ impl Pair {
     fn compare_data(&mut self, place: &str) {
         for db in ["select 1", "select 0"] {
             self.compare(&[words(db), words("dbsize")], place);
-            let Ok(Reply::Array(keys)) = self.redis.call(&["keys", "*"]) else { panic!("Redis has no keys") };
-            let keys = Vec::from_iter(keys.iter().map(shown));
+            let keys = Vec::from_iter(items(&self.redis.reply("keys *")).iter().map(shown));
             let may_be_hash = keys.iter().filter(|key| key.starts_with(['H', 'D', 'T']));
             let persist = |key: &String| requests::eval(PERSIST_FIELDS, words(&format!("1 {key}")));
             self.compare(&Vec::from_iter(may_be_hash.map(persist)), place);
@@ -102,8 +99,7 @@ fn play(seed: u64, gateways: &mut [Pair], [subscribers, operator]: &mut [Pair; 2
                 operator.compare(&[words("config set maxmemory 0")], &place);
             }
             8 => {
-                let key =
-                    format!("{}{{{}}}", ["T", "D"][rng.below(2) as usize], ["a", "b", "c"][rng.below(3) as usize]);
+                let key = format!("{}{{{}}}", one_of(&mut rng, &["T", "D"]), one_of(&mut rng, &["a", "b", "c"]));
                 operator.compare(&[words(&format!("pexpire {key} 1"))], &place);
                 let since = Instant::now();
                 await_that("the key has expired", || since.elapsed() > Duration::from_millis(2));

@@ -2,6 +2,8 @@
 
 use quorate_stdx::Rng;
 
+use crate::server::one_of;
+
 const KB: usize = 1000;
 const MB: usize = 1000 * KB;
 /// The bytes of one load. They are several times the limit for the clients of a host.
@@ -94,10 +96,6 @@ pub(super) enum Incident {
     Handover,
     /// The primary is killed, and starts again afterwards.
     Crash,
-}
-
-fn one_of<T: Copy>(rng: &mut Rng, things: &[T]) -> T {
-    things[rng.below(things.len() as u64) as usize]
 }
 
 impl Story {

@@ -3,6 +3,7 @@
 use quorate_stdx::Rng;
 
 use crate::client_port::spanning::{Words, words};
+use crate::server::one_of;
 
 /// A capital letter stands for a key with any of three hash tags: `L` for a list, `S` a set, `Z` a sorted set, `X` a stream,
 /// `H` a hash, `T` a string, `D` a destination, and `K` any of these. `C` is a channel, `N` a digit, and `V` a value.
@@ -86,15 +87,11 @@ const LONG_SCRIPTS: &[&str] = &[
     "local keys = redis.call('keys', 'many:' .. ARGV[1] .. '*') table.sort(keys) return #keys > 0 and redis.call('mget', unpack(keys))",
 ];
 
-fn pick<'a, T: ?Sized>(rng: &mut Rng, all: &[&'a T]) -> &'a T {
-    all[rng.below(all.len() as u64) as usize]
-}
-
 fn fill(rng: &mut Rng, template: &str) -> Words {
     let mut word = |word: &str| match word {
-        "K" => format!("{}{{{}}}", pick(rng, &["L", "S", "Z", "X", "H", "T", "D"]), pick(rng, &["a", "b", "c"])),
-        "L" | "S" | "Z" | "X" | "H" | "T" | "D" | "C" => format!("{word}{{{}}}", pick(rng, &["a", "b", "c"])),
-        "V" => rng.below(10).to_string().repeat(*pick(rng, &[&1, &1, &1, &1, &30, &30, &100, &100, &3000, &40_000])),
+        "K" => format!("{}{{{}}}", one_of(rng, &["L", "S", "Z", "X", "H", "T", "D"]), one_of(rng, &["a", "b", "c"])),
+        "L" | "S" | "Z" | "X" | "H" | "T" | "D" | "C" => format!("{word}{{{}}}", one_of(rng, &["a", "b", "c"])),
+        "V" => rng.below(10).to_string().repeat(one_of(rng, &[1, 1, 1, 1, 30, 30, 100, 100, 3000, 40_000])),
         _ => word
             .chars()
             .map(|letter| if letter == 'N' { (b'1' + rng.below(9) as u8) as char } else { letter })
@@ -104,7 +101,7 @@ fn fill(rng: &mut Rng, template: &str) -> Words {
 }
 
 fn any_of(rng: &mut Rng, templates: &str) -> Words {
-    let template = pick(rng, &Vec::from_iter(templates.split("; ")));
+    let template = one_of(rng, &Vec::from_iter(templates.split("; ")));
     fill(rng, template)
 }
 
@@ -114,7 +111,7 @@ pub(super) fn eval(script: &str, rest: Words) -> Words {
 
 /// A script or a function that runs some commands, and may declare a key.
 fn program(rng: &mut Rng) -> Words {
-    let keys = pick(rng, &["0", "0", "1 K", "2 K K"]);
+    let keys = one_of(rng, &["0", "0", "1 K", "2 K K"]);
     let mut rest = fill(rng, keys);
     rest.extend((0..=rng.below(4)).map(|_| any_of(rng, COMMANDS).join(",")));
     match rng.below(4) {
@@ -126,15 +123,15 @@ fn program(rng: &mut Rng) -> Words {
 
 fn single(rng: &mut Rng) -> Words {
     match rng.below(400) {
-        0 => eval(pick(rng, LONG_SCRIPTS), fill(rng, "0 N")),
+        0 => eval(one_of(rng, LONG_SCRIPTS), fill(rng, "0 N")),
         1 => {
-            let name = pick(rng, &["mget", "exists", "del", "touch"]);
+            let name = one_of(rng, &["mget", "exists", "del", "touch"]);
             let first = rng.below(2000);
             [name.to_owned()].into_iter().chain((first..first + 1000).map(|n| format!("many:{n}"))).collect()
         }
         2..10 => any_of(rng, BLOCKING),
         10..50 => {
-            let (script, rest) = SCRIPTS[rng.below(SCRIPTS.len() as u64) as usize];
+            let (script, rest) = one_of(rng, SCRIPTS);
             eval(script, fill(rng, rest))
         }
         50..150 => program(rng),
