@@ -153,17 +153,28 @@ fn a_subscriber_is_closed_if_a_primary_that_it_never_reached_is_replaced() {
 }
 
 #[test]
-fn an_outage_closes_a_new_subscriber_and_its_end_invalidates_a_broadcast_cache() {
+fn an_outage_closes_each_client_that_could_overlook_a_refusal_and_its_end_invalidates_a_broadcast_cache() {
     let mut shop = Hosts::unencrypted();
     let hosts = shop.roles();
-    let proxy = shop.proxy("");
-    let [mut subscriber, mut tracker] = [(); 2].map(|()| proxy.log_in(&shop.password()));
+    let proxy = shop.proxy("--wait-limit 1s");
+    let [mut subscriber, mut tracker, mut silent, mut skipping, mut selecting] =
+        [(); 5].map(|()| proxy.log_in(&shop.password()));
     tracker.ask("HELLO 3; CLIENT TRACKING on BCAST");
+    silent.send("CLIENT REPLY OFF; INCR n");
+    await_that("the first write has run", || skipping.ask("GET n") == "1");
+    assert_eq!(tracker.hear(), ">[invalidate [n]]");
     shop.kill_together(&hosts);
     let invalidation = tracker.hear();
     assert!(invalidation.contains("invalidate nil"), "{invalidation}");
     assert!(subscriber.ask("SUBSCRIBE news").contains("LOADING"));
     assert_eq!(subscriber.hear(), "closed");
+    skipping.send("CLIENT REPLY SKIP");
+    assert!(skipping.hear().contains("LOADING"));
+    assert_eq!(skipping.hear(), "closed");
+    assert!(selecting.ask("MULTI; SELECT 3; SET s 1; EXEC").contains("LOADING"));
+    assert_eq!(selecting.hear(), "closed");
+    silent.send("INCR n");
+    assert_eq!(silent.hear(), "closed");
     shop.start_all(hosts);
     shop.roles();
     assert_eq!(tracker.hear(), invalidation);
@@ -247,20 +258,6 @@ fn a_pipeline_with_transactions_for_several_shards_runs_as_a_few() {
 }
 
 #[test]
-fn no_reply_to_a_subscriber_overtakes_an_acknowledged_message() {
-    let shop = Hosts::unencrypted();
-    let [primary, replica, _] = shop.roles();
-    let mut publisher = shop.client_at(primary, 6379);
-    for request in ["PING", "RESET", "QUIT"].repeat(30) {
-        let mut subscriber = shop.client_at(replica, 6379);
-        subscriber.ask("SUBSCRIBE news");
-        publisher.ask("PUBLISH news 1");
-        assert_eq!(subscriber.ask(request), "[message news 1]", "{request}");
-        assert_ne!(subscriber.hear(), "closed", "{request}");
-    }
-}
-
-#[test]
 fn blocked_clients_of_a_proxy_keep_their_order_through_a_failover() {
     let mut shop = Hosts::unencrypted();
     let [primary, replica, other] = shop.roles();
@@ -288,22 +285,4 @@ fn a_cut_off_cache_is_emptied_before_its_ping_is_answered() {
     nodes.node(0).signal("-STOP");
     assert!(cache.ask("PING").contains("invalidate"));
     assert_eq!(cache.hear(), "PONG");
-}
-
-#[test]
-fn a_client_that_could_overlook_a_refusal_is_closed() {
-    let mut shop = Hosts::unencrypted();
-    let hosts = shop.roles();
-    let proxy = shop.proxy("--wait-limit 1s");
-    let [mut silent, mut skipping, mut selecting] = [(); 3].map(|()| proxy.log_in(&shop.password()));
-    silent.send("CLIENT REPLY OFF; INCR n");
-    await_that("the first write has run", || skipping.ask("GET n") == "1");
-    shop.kill_together(&hosts);
-    skipping.send("CLIENT REPLY SKIP");
-    assert!(skipping.hear().contains("LOADING"));
-    assert_eq!(skipping.hear(), "closed");
-    assert!(selecting.ask("MULTI; SELECT 3; SET s 1; EXEC").contains("LOADING"));
-    assert_eq!(selecting.hear(), "closed");
-    silent.send("INCR n");
-    assert_eq!(silent.hear(), "closed");
 }

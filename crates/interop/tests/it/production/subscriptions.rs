@@ -2,6 +2,7 @@
 //! Further tests bound the cost of a message, and the backlog for subscribers that are away.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Instant;
 
 use quorate_client::Client;
@@ -9,6 +10,33 @@ use quorate_interop::{Hosts, Server, Talk, await_that};
 use quorate_stdx::Rng;
 
 use super::operator::parts_of;
+use crate::server::one_of;
+
+/// The addresses of a proxy, and of the client ports of the primary and of a replica.
+type Gateways = [SocketAddr; 3];
+
+#[test]
+fn subscriptions_begin_and_end_as_on_one_server_at_each_gateway() {
+    let shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
+    let proxy = shop.proxy("");
+    for check in [
+        a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does,
+        a_subscription_behind_another_request_begins_when_it_is_read,
+        a_message_behind_a_switch_of_subscriptions_comes_once_and_under_the_new_name,
+        a_message_that_has_counted_a_subscriber_reaches_it_however_it_leaves,
+        no_reply_to_a_subscriber_overtakes_an_acknowledged_message,
+        pipelined_changes_get_the_replies_of_one_server_with_its_rights,
+    ] {
+        check(&shop, [proxy.address(), shop.socket_address(primary, 6379), shop.socket_address(replica, 6379)]);
+        await_no_subscriber(&mut shop.client_at(primary, 6379));
+    }
+}
+
+fn await_no_subscriber(client: &mut Client) {
+    let requests = "PUBSUB CHANNELS; PUBSUB NUMPAT; PUBSUB SHARDCHANNELS";
+    await_that("the subscribers are gone", || client.ask(requests) == "[]; 0; []");
+}
 
 /// Publishes right behind each SUBSCRIBE, as redis-py's users do.
 fn greet_rooms(subscriber: &mut Client, publisher: &mut Client) {
@@ -32,26 +60,18 @@ fn greet_rooms(subscriber: &mut Client, publisher: &mut Client) {
     }
 }
 
-#[test]
-fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
-    let shop = Hosts::unencrypted();
-    let [primary, replica, _] = shop.roles();
-    let proxy = shop.proxy("");
-    let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));
-    greet_rooms(&mut subscriber, &mut publisher);
-    for host in [primary, replica] {
-        greet_rooms(&mut shop.client_at(host, 6379), &mut shop.client_at(host, 6379));
+fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does(shop: &Hosts, gateways: Gateways) {
+    for gateway in gateways {
+        greet_rooms(&mut shop.log_in(gateway), &mut shop.log_in(gateway));
     }
-    let mut client = shop.client_at(primary, 6379);
+    let [_, primary, _] = gateways;
+    let mut client = shop.log_in(primary);
     client.ask("HELLO 3");
     assert_eq!(client.ask("PUBLISH own early; SUBSCRIBE own; PING"), "0; >[subscribe own 1]; PONG");
 }
 
-#[test]
-fn a_subscription_behind_another_request_begins_when_it_is_read() {
-    let shop = Hosts::unencrypted();
-    let proxy = shop.proxy("");
-    let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));
+fn a_subscription_behind_another_request_begins_when_it_is_read(shop: &Hosts, [proxy, ..]: Gateways) {
+    let [mut subscriber, mut publisher] = [(); 2].map(|()| shop.log_in(proxy));
     subscriber.ask("HELLO 3");
     for (room, before) in ["SET a 1", "PUBLISH other 1", "SELECT 0", "EVAL return 0"].repeat(10).into_iter().enumerate()
     {
@@ -69,14 +89,9 @@ fn a_subscription_behind_another_request_begins_when_it_is_read() {
     assert_eq!(heard[2], "PONG", "{heard:?}");
 }
 
-#[test]
-fn a_message_behind_a_switch_of_subscriptions_comes_once_and_under_the_new_name() {
-    let shop = Hosts::unencrypted();
-    let [primary, replica, _] = shop.roles();
-    let proxy = shop.proxy("");
-    let at_proxy = [(); 3].map(|()| proxy.log_in(&shop.password()));
-    let at_hosts = [primary, replica].map(|host| [(); 3].map(|()| shop.client_at(host, 6379)));
-    for [mut subscriber, mut publishers @ ..] in at_hosts.into_iter().chain([at_proxy]) {
+fn a_message_behind_a_switch_of_subscriptions_comes_once_and_under_the_new_name(shop: &Hosts, gateways: Gateways) {
+    for gateway in gateways {
+        let [mut subscriber, mut publishers @ ..] = [(); 3].map(|()| shop.log_in(gateway));
         subscriber.ask("SUBSCRIBE room");
         for round in 0..100 {
             let publisher = &mut publishers[round % 2];
@@ -88,6 +103,77 @@ fn a_message_behind_a_switch_of_subscriptions_comes_once_and_under_the_new_name(
             publisher.ask("PUBLISH room narrow");
             let heard = [(); 3].map(|()| subscriber.hear());
             assert_eq!(heard, ["[punsubscribe ro* 0]", "[subscribe room 1]", "[message room narrow]"]);
+        }
+    }
+}
+
+fn a_message_that_has_counted_a_subscriber_reaches_it_however_it_leaves(shop: &Hosts, [proxy, primary, _]: Gateways) {
+    let ways = ["MULTI; UNSUBSCRIBE room; EXEC", "RESET", "UNSUBSCRIBE room", "UNSUBSCRIBE; UNSUBSCRIBE"];
+    // A proxy refuses such a transaction.
+    for (gateway, ways) in [(proxy, &ways[1..]), (primary, &ways[..])] {
+        let [mut subscriber, mut publisher] = [(); 2].map(|()| shop.log_in(gateway));
+        for leave in ways.repeat(30) {
+            subscriber.ask(&format!("HELLO 3 AUTH default {}", shop.password()));
+            subscriber.send("SUBSCRIBE room");
+            publisher.ask("PING");
+            subscriber.send(&format!("{leave}; ECHO left"));
+            let mut counted = Vec::from_iter((0..3).filter(|n| publisher.ask(&format!("PUBLISH room {n}")) == "1"));
+            // After RESET, the client is logged out.
+            let is_last = |heard: &String| heard == "left" || heard.contains("NOAUTH");
+            for heard in std::iter::repeat_with(|| subscriber.hear()).take_while(|heard| !is_last(heard)) {
+                counted.retain(|n| !heard.contains(&format!("[message room {n}]")));
+            }
+            assert_eq!(counted, [0; 0], "{leave}");
+        }
+    }
+}
+
+fn no_reply_to_a_subscriber_overtakes_an_acknowledged_message(shop: &Hosts, [_, primary, replica]: Gateways) {
+    let mut publisher = shop.log_in(primary);
+    for request in ["PING", "RESET", "QUIT"].repeat(30) {
+        let mut subscriber = shop.log_in(replica);
+        subscriber.ask("SUBSCRIBE news");
+        publisher.ask("PUBLISH news 1");
+        assert_eq!(subscriber.ask(request), "[message news 1]", "{request}");
+        assert_ne!(subscriber.hear(), "closed", "{request}");
+    }
+}
+
+fn pipelined_changes_get_the_replies_of_one_server_with_its_rights(shop: &Hosts, gateways @ [_, primary, _]: Gateways) {
+    const USER: &str = "ACL SETUSER reader on >secret +@all -punsubscribe &a &b &c &a*";
+    let alone = Server::start(&[]);
+    let mut operators = [alone.connect(), shop.log_in(primary)];
+    for operator in &mut operators {
+        operator.order(USER);
+    }
+    let mut rng = Rng::new(1);
+    let requests = [
+        "SUBSCRIBE a",
+        "SUBSCRIBE b",
+        "SUBSCRIBE c",
+        "SUBSCRIBE forbidden",
+        "UNSUBSCRIBE a",
+        "UNSUBSCRIBE b",
+        "PSUBSCRIBE a*",
+        "PUNSUBSCRIBE a*",
+        "SSUBSCRIBE b",
+        "SUNSUBSCRIBE",
+        "PING",
+    ];
+    for mut client in gateways.map(|gateway| shop.log_in(gateway)) {
+        let mut model = alone.connect();
+        assert_eq!(client.ask("AUTH reader secret"), model.ask("AUTH reader secret"));
+        for _ in 0..20 {
+            let pipeline = Vec::from_iter((0..=rng.below(12)).map(|_| one_of(&mut rng, &requests))).join("; ");
+            assert_eq!(client.ask(&pipeline), model.ask(&pipeline), "{pipeline}");
+            let counts = operators
+                .each_mut()
+                .map(|operator| operator.ask("PUBSUB NUMSUB a b c forbidden; PUBSUB NUMPAT; PUBSUB SHARDCHANNELS"));
+            assert_eq!(counts[1], counts[0], "{pipeline}");
+        }
+        drop((client, model));
+        for operator in &mut operators {
+            await_no_subscriber(operator);
         }
     }
 }
@@ -115,79 +201,6 @@ fn a_message_follows_the_subscriptions_that_a_busy_thread_has_not_read_yet() {
         assert_eq!(subscriber.hear(), format!("[subscribe room{room} {}]", room + 1));
         assert_eq!(subscriber.hear(), format!("[message room{room} joined]"));
         neighbour.expect("$-1\r\n");
-    }
-}
-
-#[test]
-fn a_message_that_has_counted_a_subscriber_reaches_it_however_it_leaves() {
-    let shop = Hosts::unencrypted();
-    let [primary, ..] = shop.roles();
-    let proxy = shop.proxy("");
-    let at_proxy = [(); 2].map(|()| proxy.log_in(&shop.password()));
-    let at_primary = [(); 2].map(|()| shop.client_at(primary, 6379));
-    let ways = ["MULTI; UNSUBSCRIBE room; EXEC", "RESET", "UNSUBSCRIBE room", "UNSUBSCRIBE; UNSUBSCRIBE"];
-    // A proxy refuses such a transaction.
-    for ([mut subscriber, mut publisher], ways) in [(at_proxy, &ways[1..]), (at_primary, &ways[..])] {
-        for leave in ways.repeat(30) {
-            subscriber.ask(&format!("HELLO 3 AUTH default {}", shop.password()));
-            subscriber.send("SUBSCRIBE room");
-            publisher.ask("PING");
-            subscriber.send(&format!("{leave}; ECHO left"));
-            let mut counted = Vec::from_iter((0..3).filter(|n| publisher.ask(&format!("PUBLISH room {n}")) == "1"));
-            // After RESET, the client is logged out.
-            let is_last = |heard: &String| heard == "left" || heard.contains("NOAUTH");
-            for heard in std::iter::repeat_with(|| subscriber.hear()).take_while(|heard| !is_last(heard)) {
-                counted.retain(|n| !heard.contains(&format!("[message room {n}]")));
-            }
-            assert_eq!(counted, [0; 0], "{leave}");
-        }
-    }
-}
-
-#[test]
-fn pipelined_changes_get_the_replies_of_one_server_with_its_rights() {
-    const USER: &str = "ACL SETUSER reader on >secret +@all -punsubscribe &a &b &c &a*";
-    let shop = Hosts::unencrypted();
-    let [primary, replica, _] = shop.roles();
-    let proxy = shop.proxy("");
-    let alone = Server::start(&[]);
-    let mut operators = [alone.connect(), shop.client_at(primary, 6379)];
-    for operator in &mut operators {
-        operator.order(USER);
-    }
-    let mut rng = Rng::new(1);
-    let requests = [
-        "SUBSCRIBE a",
-        "SUBSCRIBE b",
-        "SUBSCRIBE c",
-        "SUBSCRIBE forbidden",
-        "UNSUBSCRIBE a",
-        "UNSUBSCRIBE b",
-        "PSUBSCRIBE a*",
-        "PUNSUBSCRIBE a*",
-        "SSUBSCRIBE b",
-        "SUNSUBSCRIBE",
-        "PING",
-    ];
-    for mut client in [proxy.log_in(&shop.password()), shop.client_at(primary, 6379), shop.client_at(replica, 6379)] {
-        let mut model = alone.connect();
-        assert_eq!(client.ask("AUTH reader secret"), model.ask("AUTH reader secret"));
-        for _ in 0..20 {
-            let pipeline =
-                Vec::from_iter((0..=rng.below(12)).map(|_| requests[rng.below(requests.len() as u64) as usize]))
-                    .join("; ");
-            assert_eq!(client.ask(&pipeline), model.ask(&pipeline), "{pipeline}");
-            let counts = operators
-                .each_mut()
-                .map(|operator| operator.ask("PUBSUB NUMSUB a b c forbidden; PUBSUB NUMPAT; PUBSUB SHARDCHANNELS"));
-            assert_eq!(counts[1], counts[0], "{pipeline}");
-        }
-        drop((client, model));
-        for operator in &mut operators {
-            await_that("the subscriber is gone", || {
-                operator.ask("PUBSUB CHANNELS; PUBSUB NUMPAT; PUBSUB SHARDCHANNELS") == "[]; 0; []"
-            });
-        }
     }
 }
 
@@ -250,7 +263,7 @@ fn the_bus_carries_messages_only_to_a_data_port_with_subscribers() {
         publisher.ask(&format!("PUBLISH round:{round} first"));
         assert_eq!(at_data_port.hear(), format!("[message round:{round} first]"));
         at_data_port.ask("UNSUBSCRIBE");
-        // So many withheld bytes make the primary ask the replica again whether it has subscribers.
+        // After 1 MiB of withheld messages, the primary asks the replica again whether it has subscribers.
         publisher.ask_words(&["PUBLISH", "unheard", &"x".repeat(1 << 20)]);
     }
 }

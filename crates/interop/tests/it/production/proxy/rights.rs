@@ -194,20 +194,17 @@ fn a_link_gets_no_further_than_the_logins_of_its_guests() {
     assert_eq!(second.inquire(&StatusQuery { is_about_decisions: true, ..with_id }), None);
     drop(first);
     await_that("the guests have ended", || admin.figure("plain_proxy_guests") == 0);
+    a_proxy_that_has_not_heard_of_a_kill_can_not_bring_its_client_back(&shop, primary);
 }
 
-#[test]
-fn a_proxy_that_has_not_heard_of_a_kill_can_not_bring_its_client_back() {
-    let shop = Hosts::unencrypted();
-    let [primary, ..] = shop.roles();
+fn a_proxy_that_has_not_heard_of_a_kill_can_not_bring_its_client_back(shop: &Hosts, primary: usize) {
     let mut admin = shop.client_at(primary, 6380);
-    admin.order(READER);
     let reader = profile(Some(("reader", "word")));
-    let mut cut_off = Link::open(&shop, primary, "");
+    let mut cut_off = Link::open(shop, primary, "");
     cut_off.send(1, &Message::Profile(reader.clone()));
     await_that("the client is killed", || admin.ask("CLIENT KILL USER reader") == "1");
 
-    let mut link = Link::open(&shop, primary, "");
+    let mut link = Link::open(shop, primary, "");
     link.send(1, &Message::Profile(reader));
     let is_dismissed = link.await_message(1, |message| Some(matches!(message, Message::Dismiss { .. })));
     assert_eq!(is_dismissed, Some(true));
