@@ -13,8 +13,7 @@ use std::collections::BTreeSet;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::certificates::Authority;
-use quorate_interop::cluster::lone;
-use quorate_interop::{Hosts, Make, Ran, Talk, Wire, await_data, await_that, free_port, localhost, quorate};
+use quorate_interop::{Hosts, Make, Talk, Wire, await_data, await_that, free_port, items, localhost, text};
 
 /// Connects to the client port of a host, and sends requests whose replies may take long.
 fn begin(nodes: &Hosts, gateway: usize, requests: &str) -> Client {
@@ -77,20 +76,17 @@ fn blocking(one: &mut Client, other: &mut Client) {
 fn walks(one: &mut Client, other: &mut Client) {
     let names: BTreeSet<String> = (0..300).map(|number| format!("{{{}}}{number}", number % 7)).collect();
     one.ask(&names.iter().map(|name| format!("SET {name} 1")).collect::<Vec<_>>().join("; "));
-    let words = |reply: &str| {
-        reply.split([' ', '[', ']']).filter(|word| !word.is_empty()).map(str::to_owned).collect::<Vec<_>>()
-    };
     assert_eq!(other.ask("DBSIZE"), "300");
-    assert_eq!(BTreeSet::from_iter(words(&other.ask("KEYS *"))), names);
+    assert_eq!(BTreeSet::from_iter(items(&other.reply("KEYS *")).iter().map(text)), names);
     assert!(names.contains(&other.ask("RANDOMKEY")));
     await_that("INFO has all keys", || other.ask("INFO").contains("db0:keys=300,"));
     let mut cursor = "0".to_owned();
     let mut found = BTreeSet::new();
     for round in 0..300 {
         // A cursor works at any gateway.
-        let mut reply = words(&[&mut *one, &mut *other][round % 2].ask(&format!("SCAN {cursor}")));
-        cursor = reply.remove(0);
-        found.extend(reply);
+        let reply = [&mut *one, &mut *other][round % 2].reply(&format!("SCAN {cursor}"));
+        cursor = text(&items(&reply)[0]);
+        found.extend(items(&items(&reply)[1]).iter().map(text));
         if cursor == "0" {
             break;
         }
@@ -196,9 +192,22 @@ fn half_closed(port: u16) {
     }
 }
 
+/// A client can neither lock the nodes out with a new password, nor redirect its invalidations to a client of another node.
+fn refusals(nodes: &Hosts) {
+    let mut talk = nodes.connect(1);
+    assert!(talk.ask("CONFIG SET masterauth new RequirePass new").contains("ACL SETUSER default >NEW"));
+    assert!(!talk.ask("CONFIG GET masterauth").contains("new"));
+    let mut listener = nodes.connect(0);
+    let redirect = format!("CLIENT TRACKING on REDIRECT {}", listener.ask("CLIENT ID"));
+    assert!(talk.ask(&redirect).contains("another node"));
+    assert_eq!(nodes.connect(0).ask(&redirect), "OK");
+    assert!(talk.ask("CLIENT TRACKING on REDIRECT 999999").ends_with("does not exist"));
+}
+
 #[test]
 fn a_primary_with_replicas_is_one_server() {
     let nodes = Hosts::replicated(2, &[]);
+    refusals(&nodes);
     is_one_server(&nodes, [1, 2]);
     is_one_server(&nodes, [0, 1]);
     assert_eq!(nodes.connect(1).ask("SET a 1; WAIT 2 0"), "OK; 2");
@@ -212,6 +221,7 @@ fn a_cluster_is_one_server_and_logs_slot_by_slot() {
     let nodes = Hosts::cluster(3, 1, &["--cluster-secret", secret, "--enable-debug-command", "yes"]);
     is_one_server(&nodes, [0, 4]);
     assert!(nodes.node(0).ask("GET a").starts_with("MOVED") && nodes.node(0).ask("MGET b f").starts_with("CROSSSLOT"));
+    assert!(nodes.node(0).ask("GATEWAY HELLO 1; GATEWAY OPEN LINK x y").ends_with("Give all nodes the same one"));
 
     let mut talk = nodes.connect(1);
     let mut log = nodes.node(3).connect();
@@ -252,14 +262,4 @@ fn clients_and_links_use_tls_and_passwords() {
     assert!(stranger.ask("GATEWAY HELLO 1; GATEWAY OPEN LINK x y").contains("; NOPERM A link needs"));
     assert_eq!(stranger.ask("AUTH secret; ACL SETUSER app on nopass +@all ~app:*; AUTH app x"), "OK; OK; OK");
     assert!(stranger.ask("GATEWAY HELLO 1; GATEWAY OPEN COMMANDS x y").contains("; NOPERM A link needs"));
-}
-
-#[test]
-fn a_link_must_prove_the_secret_and_a_password_needs_a_login_for_links() {
-    let server = lone(&["--cluster-secret", &"s".repeat(32)]);
-    assert!(server.ask("GATEWAY HELLO 1; GATEWAY OPEN LINK x y").ends_with("Give all nodes the same one"));
-    let directory = tempfile::tempdir().unwrap();
-    let line = format!("server --port {} --plain-port {} --requirepass x", free_port(), free_port());
-    let ended = Ran::of(quorate(&line).current_dir(&directory));
-    assert!(!ended.is_ok() && ended.said().contains("Set masterauth"), "{ended}");
 }

@@ -151,14 +151,6 @@ fn the_link_to_a_silent_primary_opens_again_when_that_answers() {
 }
 
 #[test]
-fn a_new_password_that_would_lock_the_nodes_out_is_refused() {
-    let nodes = Hosts::replicated(1, &[]);
-    let mut talk = nodes.connect(1);
-    assert!(talk.ask("CONFIG SET masterauth new RequirePass new").contains("ACL SETUSER default >NEW"));
-    assert!(!talk.ask("CONFIG GET masterauth").contains("new"));
-}
-
-#[test]
 fn a_busy_script_of_the_primary_is_killed_through_a_replica() {
     let nodes = Hosts::replicated(1, &["--busy-reply-threshold", "20", "--network-threads", "1"]);
     let mut runner = nodes.connect(1);

@@ -10,13 +10,13 @@ use quorate_interop::{Ran, Server, Talk, assert_contains, binary, fake, free_por
 fn a_refused_start_ends_with_the_reason_and_names_no_password() {
     let directory = tempfile::tempdir().unwrap();
     fs::File::create(directory.path().join("huge")).unwrap().set_len(1 << 36).unwrap();
-    fs::write(directory.path().join("users.acl"), "user a on\nuser b on >secret allkyes <secret2\n").unwrap();
+    fs::write(directory.path().join("users.acl"), "user a on\nuser b on >hidden allkyes <hidden2\n").unwrap();
     let refusal = |options: &str, port: u16| {
         // The address space is limited, in case the server reads without an end.
         let script =
             format!("ulimit -v 4000000; exec timeout 60 \"$0\" server {options} --port {port} --bind 127.0.0.1");
         let server = Ran::of(Command::new("sh").arg("-c").arg(script).arg(binary()).current_dir(&directory));
-        assert!(server.code == Some(1) && !server.said().contains("secret"), "{server}");
+        assert!(server.code == Some(1) && !server.said().contains("hidden"), "{server}");
         server
     };
     let tls = format!("--tls-port {}", free_port());
@@ -26,6 +26,7 @@ fn a_refused_start_ends_with_the_reason_and_names_no_password() {
     }
     refusal("--aclfile users.acl", free_port()).require(1, "users.acl:2: Error in applying operation 'allkyes'");
     refusal("--user b on allkyes +get", free_port()).require(1, "Syntax error, at 'allkyes'");
+    refusal(&format!("--plain-port {} --requirepass hidden", free_port()), free_port()).require(1, "Set masterauth");
 
     let reasons = ["No tls-cert-file configured!", "Failed to configure TLS. Check logs for more info."];
     assert_contains(&refusal(&tls, 0).out, &reasons);

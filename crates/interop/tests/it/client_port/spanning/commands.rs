@@ -138,16 +138,6 @@ fn a_script_is_known_everywhere_however_it_came() {
 }
 
 #[test]
-fn a_redirection_to_a_client_of_another_node_is_refused_with_the_reason() {
-    let nodes = Hosts::replicated(1, &[]);
-    let mut listener = nodes.connect(0);
-    let redirect = format!("CLIENT TRACKING on REDIRECT {}", listener.ask("CLIENT ID"));
-    assert!(nodes.connect(1).ask(&redirect).contains("another node"));
-    assert_eq!(nodes.connect(0).ask(&redirect), "OK");
-    assert!(nodes.connect(1).ask("CLIENT TRACKING on REDIRECT 999999").ends_with("does not exist"));
-}
-
-#[test]
 fn small_keys_move_to_the_deep_queue_that_requests_use_them_with() {
     let shards = form(0, "--cluster-balance yes");
     let mut client = shards.connect(0);
