@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::{
-    Hosts, Make, Ran, Server, Talk, assert_in_time, await_data, await_that, side_by_side, skip_unless, tool,
+    Hosts, Make, Ran, Server, Talk, Traffic, assert_in_time, await_data, await_that, side_by_side, skip_unless, tool,
 };
 use quorate_stdx::info::field;
 
@@ -93,17 +93,14 @@ fn one_entry_for_many_readers_closes_none_of_them() {
     let mut writer = shop.client_at(primary, 6379);
     writer.order("CONFIG SET maxmemory-clients 32mb");
     let body = "b".repeat(500_000);
-    std::thread::scope(|scope| {
-        for number in 0..READERS {
-            let mut reader = shop.client_at(primary, [6379, 6380][number % 2]);
-            reader.send("XREAD BLOCK 0 STREAMS news 0");
-            let expected_len = body.len();
-            scope.spawn(move || assert!(reader.hear().len() > expected_len, "reader {number} is closed"));
-        }
+    let readers = (0..READERS).map(|number| shop.client_at(primary, [6379, 6380][number % 2]));
+    let read = |mut reader: Client, _: &Traffic| reader.ask("XREAD BLOCK 0 STREAMS news 0").len();
+    let lengths = Traffic::during(readers, read, |_| {
         let mut node = shop.client_at(primary, 6380);
         await_that("all readers wait", || node.figure("blocked_clients") >= READERS as u64);
         writer.ask_words(&["XADD", "news", "*", "body", &body]);
     });
+    assert_eq!(lengths.iter().position(|length| *length <= body.len()), None, "this reader is closed");
 }
 
 #[test]

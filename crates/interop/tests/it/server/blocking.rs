@@ -1,7 +1,7 @@
 //! Clients that wait for keys, on a server with several network threads.
 
 use quorate_client::Client;
-use quorate_interop::{Server, Talk, Traffic, await_data};
+use quorate_interop::{Server, Talk, Traffic, await_data, side_by_side};
 
 fn start() -> Server {
     Server::start(&["--network-threads", "4"])
@@ -88,10 +88,7 @@ fn each_element_reaches_exactly_one_of_many() {
     const EACH: usize = 400;
     let server = start();
     let keys = ["a", "b", "c"];
-    let produce = |number: usize, _: &Traffic| {
-        let key = keys[number];
-        server.connect().fill(1, (0..EACH).map(|element| format!("RPUSH {key} {key}{element}")));
-    };
+    let produce = |key| server.connect().fill(1, (0..EACH).map(|element| format!("RPUSH {key} {key}{element}")));
     let consume = |number: usize, traffic: &Traffic| {
         // Three consumers wait in the slots of all keys, and one in the slot of a single key.
         let line = if number < 3 { "BLPOP a b c stop 0" } else { "BLPOP b 0.5" };
@@ -104,7 +101,7 @@ fn each_element_reaches_exactly_one_of_many() {
         taken
     };
     let taken = Traffic::during(0..4, consume, |consumers| {
-        Traffic::during(0..keys.len(), produce, |_| ());
+        side_by_side(keys, produce);
         await_data("all elements are taken, and one consumer has ended", || {
             server.ask("EXISTS a b c") == "0" && consumers.steps() == 1
         });

@@ -5,13 +5,7 @@ use quorate_interop::{Make, Server, Talk};
 
 use crate::server::scripts::{ENDLESS, await_busy, begin_script};
 
-fn answer_until_closed(server: &Server, text: &str) -> String {
-    let mut wire = server.wire();
-    wire.send(text);
-    wire.rest_or_reset()
-}
-
-const COMMAND: &str = "\r\nINCR smuggled\r\n";
+const COMMAND: &str = "\r\nINCR smuggled";
 
 #[test]
 fn an_http_request_runs_no_command_even_with_a_password_and_is_logged() {
@@ -28,7 +22,7 @@ fn an_http_request_runs_no_command_even_with_a_password_and_is_logged() {
         "MULTI\r\nINCR smuggled\r\nPOST / HTTP/1.1\r\nEXEC\r\n",
     ];
     for request in requests {
-        answer_until_closed(&server, &format!("{request}{COMMAND}"));
+        server.saying(&format!("{request}{COMMAND}")).rest_or_reset();
         assert_eq!(server.ask("EXISTS smuggled"), "0");
     }
     server.await_log("Possible SECURITY ATTACK detected: 127.0.0.1:");
@@ -37,7 +31,7 @@ fn an_http_request_runs_no_command_even_with_a_password_and_is_logged() {
     server.order("CONFIG SET requirepass secret");
     for request in ["POST / HTTP/1.1\r\n", "GET / HTTP/1.1\r\nHost: localhost\r\n"] {
         let body = format!("{request}\r\nAUTH secret{COMMAND}");
-        assert!(!answer_until_closed(&server, &body).contains("+OK"), "{request}");
+        assert!(!server.saying(&body).rest_or_reset().contains("+OK"), "{request}");
     }
     assert_eq!(server.ask("AUTH secret; EXISTS smuggled"), "OK; 0");
 }
@@ -49,7 +43,7 @@ fn an_http_request_is_turned_away_while_a_script_is_busy() {
     let mut other = server.connect();
     begin_script(&mut busy, ENDLESS, &[]);
     await_busy(&mut other);
-    assert_eq!(answer_until_closed(&server, "POST / HTTP/1.1\r\n\r\nSCRIPT KILL\r\n"), "");
+    assert_eq!(server.saying("POST / HTTP/1.1\r\n\r\nSCRIPT KILL").rest_or_reset(), "");
     other.converse(&[("PING", "BUSY *"), ("SCRIPT KILL", "OK")]);
     assert!(matches!(busy.receive().unwrap(), Reply::Error(_)));
 }
@@ -68,8 +62,7 @@ fn the_words_of_http_may_be_keys_and_unknown_commands_are_only_errors() {
 fn an_http_request_gives_a_sentinel_no_orders() {
     let sentinel = Server::sentinel(Make::Ours, "");
     for request in ["POST / HTTP/1.1\r\n", "GET / HTTP/1.1\r\nHost: localhost\r\n", "*1\r\n$4\r\npost\r\n"] {
-        let body = format!("{request}\r\nSENTINEL MONITOR smuggled 127.0.0.1 1 1\r\n");
-        answer_until_closed(&sentinel, &body);
+        sentinel.saying(&format!("{request}\r\nSENTINEL MONITOR smuggled 127.0.0.1 1 1")).rest_or_reset();
         assert_eq!(sentinel.ask("SENTINEL MASTERS"), "[]");
     }
     sentinel.await_log("Possible SECURITY ATTACK detected: 127.0.0.1:");

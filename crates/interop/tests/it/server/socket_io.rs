@@ -95,12 +95,9 @@ fn a_long_request_takes_one_read_if_the_one_before_was_long() {
 
 #[test]
 fn a_long_string_keeps_its_place_among_the_replies_and_its_content() {
-    let server = server("");
     // The first is never lent. A socket takes the second at once, and only the beginning of the third.
     for len in [16_000, 50_000, 20_000_000] {
-        let value = text(0, len);
-        let mut reader = connect(&server);
-        set(&server, &value);
+        let (server, value, mut reader) = holding(len, "");
         let before = server.figure("total_net_output_bytes");
         reader.send([GET, b"PING\r\n", GET, &request(&[b"INCR", len.to_string().as_bytes()])].concat());
         await_that("the requests have run", || server.call(&["EXISTS", &len.to_string()]) == Some(Reply::Int(1)));
@@ -113,10 +110,8 @@ fn a_long_string_keeps_its_place_among_the_replies_and_its_content() {
 #[test]
 fn readers_of_one_turn_get_a_long_string_as_it_was_and_need_no_buffer_for_it() {
     for (lines, len) in [("", 40_000), ("io-uring no", 40_000), ("", 9_000_000), ("io-uring no", 9_000_000)] {
-        let server = server(lines);
-        let value = text(0, len);
+        let (server, value, _) = holding(len, lines);
         let mut clients = [(); 4].map(|()| connect(&server));
-        set(&server, &value);
         let change = [GET, &request(&[b"SETRANGE", b"key", b"0", b"!"]), GET].concat();
         server.signal("-STOP");
         for (stream, requests) in clients.iter_mut().zip([GET, GET, GET, &change]) {

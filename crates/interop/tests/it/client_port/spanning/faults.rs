@@ -1,8 +1,6 @@
 //! Transactions over shards stay whole while nodes die and slots move.
 
 use std::io::Write as _;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::slot;
@@ -18,11 +16,11 @@ const ACCOUNTS: [&str; 6] = ["1{a}", "2{a}", "1{b}", "2{b}", "1{c}", "2{c}"];
 /// Moves a unit, and counts that in a key which it doesn't declare.
 const TRANSFER: &str = "redis.call('decr', KEYS[1]) redis.call('incr', KEYS[2]) return redis.call('incr', 'count')";
 
-/// The transfers that were acknowledged, and those whose outcome is unknown.
+/// Its steps are the transfers that were acknowledged, and those whose outcome is unknown.
 #[derive(Default)]
 struct Tally {
-    done: AtomicU64,
-    unknown: AtomicU64,
+    done: Traffic,
+    unknown: Traffic,
 }
 
 fn total(reply: &Reply) -> Option<i64> {
@@ -52,9 +50,9 @@ fn transfer(client: &mut Client, rng: &mut Rng, tally: &Tally) -> std::io::Resul
         }
         vec!["EXEC"]
     };
-    match client.call(&last).inspect_err(|_| _ = tally.unknown.fetch_add(1, Relaxed))? {
-        Reply::Int(_) | Reply::Array(_) => _ = tally.done.fetch_add(1, Relaxed),
-        Reply::Error(error) if error.starts_with(b"UNCOMMITTED") => _ = tally.unknown.fetch_add(1, Relaxed),
+    match client.call(&last).inspect_err(|_| tally.unknown.step())? {
+        Reply::Int(_) | Reply::Array(_) => tally.done.step(),
+        Reply::Error(error) if error.starts_with(b"UNCOMMITTED") => tally.unknown.step(),
         _ => {}
     }
     Ok(())
@@ -78,25 +76,21 @@ fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
             }
         }
     };
-    let go_on = || {
-        let goal = tally.done.load(Relaxed) + 15;
-        await_that("transfers go on", || tally.done.load(Relaxed) >= goal);
-    };
     Traffic::during(0..3, work, |_| {
-        go_on();
+        tally.done.await_steps(15);
         move_slots(shards.node(2), slot(b"a"), slot(b"a"), shards.node(1));
         await_data("the new owner has the account", || shards.node(1).ask("EXISTS 1{a}") == "1");
         for victim in [0, 1] {
-            go_on();
+            tally.done.await_steps(15);
             shards.node(victim).await_info("sync_repl_members", "2");
             shards.start(victim);
         }
-        go_on();
+        tally.done.await_steps(15);
     });
     let mut client = shards.connect(2);
     await_data("the total is kept", || total(&client.call(&[&["MGET"][..], &ACCOUNTS].concat()).unwrap()) == Some(600));
-    let done = tally.done.load(Relaxed);
-    let unknown = tally.unknown.load(Relaxed);
+    let done = tally.done.steps();
+    let unknown = tally.unknown.steps();
     await_data("each transfer counts once", || {
         say(&mut client, "get count").parse().is_ok_and(|count: u64| (done..=done + unknown).contains(&count))
     });

@@ -53,7 +53,7 @@ impl Application {
         self.unsent.push(format!("{}\r\n", requests.replace("; ", "\r\n")).into_bytes().into());
     }
 
-    /// Queues a request in which each word `?` stands for so many bytes of filler.
+    /// Queues a request in which each word `?` stands for a value of `bytes` bytes.
     pub(super) fn send(&mut self, request: &str, bytes: usize) {
         self.open_count += 1;
         let mut text = format!("*{}\r\n", request.split(' ').count());

@@ -240,7 +240,7 @@ impl Site {
         application.hear().unwrap().error
     }
 
-    /// The error of the primary for a reply with so many copies of the value of [`Site::try_write`], if there is one.
+    /// The error of the primary for a reply with `count` copies of the value of [`Site::try_write`], if there is one.
     pub(super) fn try_read(&self, count: usize) -> Option<String> {
         let address = self.shop.socket_address(self.primaries()[0], 6379);
         let mut application = Application::connect(address, &self.shop.password());
