@@ -80,13 +80,3 @@ pub fn distant_server(delay: Duration, lines: &str) -> (Server, u16) {
     let port = distant(address, delay).port();
     (Server::configured_at(address, Make::Ours, &format!("replica-announce-port {port}\n{lines}")), port)
 }
-
-impl Server {
-    /// Starts a command that answers no requests, such as a backup. So it doesn't wait, and its address means nothing.
-    pub fn background(words: Vec<std::ffi::OsString>) -> Server {
-        let mut server = Server::prepare(localhost(free_port()));
-        server.argv = words;
-        server.spawn();
-        server
-    }
-}

@@ -4,7 +4,7 @@ use quorate_stdx::Rng;
 
 /// # Panics
 /// If there are no things.
-pub(crate) fn one_of<T: Copy>(rng: &mut Rng, things: &[T]) -> T {
+pub fn one_of<T: Copy>(rng: &mut Rng, things: &[T]) -> T {
     things[rng.below(things.len() as u64) as usize]
 }
 

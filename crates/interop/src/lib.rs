@@ -62,6 +62,7 @@ pub use binary::binary;
 pub use cases::side_by_side;
 pub use checker::{Record, linearize};
 pub use deadline::{TIMEOUT, await_data, await_result, await_that, pause};
+pub use drawing::one_of;
 pub use hosts::{Hosts, cluster, is_healthy, sentinels};
 pub use measurement::{is_measurement, median, setting, size};
 pub use server::{Make, Server, connect, free_port, is_redis_installed, localhost, try_ask};

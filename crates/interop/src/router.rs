@@ -354,7 +354,7 @@ impl Router {
 }
 
 /// Sends requests at once, and returns their replies.
-pub(crate) fn pipeline<W: AsRef<[u8]>>(client: &mut Client, requests: &[impl AsRef<[W]>]) -> io::Result<Vec<Reply>> {
+pub fn pipeline<W: AsRef<[u8]>>(client: &mut Client, requests: &[impl AsRef<[W]>]) -> io::Result<Vec<Reply>> {
     for request in requests {
         client.push(request.as_ref());
     }
@@ -363,7 +363,7 @@ pub(crate) fn pipeline<W: AsRef<[u8]>>(client: &mut Client, requests: &[impl AsR
 }
 
 /// The request in a line, with a space between its words.
-pub(crate) fn words(line: impl AsRef<str>) -> Vec<String> {
+pub fn words(line: impl AsRef<str>) -> Vec<String> {
     line.as_ref().split(' ').map(str::to_owned).collect()
 }
 

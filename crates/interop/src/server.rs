@@ -133,6 +133,14 @@ impl Server {
         server
     }
 
+    /// Starts a command that answers no requests, such as a backup. So it doesn't wait, and its address means nothing.
+    pub fn background(words: Vec<OsString>) -> Server {
+        let mut server = Server::prepare(localhost(free_port()));
+        server.argv = words;
+        server.spawn();
+        server
+    }
+
     /// Like [`Server::start`], with a copy of an RDB file that the server loads.
     pub fn start_with(options: &[&str], snapshot: &Path) -> Server {
         Server::loading(Make::Ours, options, snapshot).expect("our server is built")

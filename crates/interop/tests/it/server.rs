@@ -26,9 +26,3 @@ mod soak;
 mod socket_io;
 mod text_files;
 mod tracking;
-
-use quorate_stdx::Rng;
-
-pub(crate) fn one_of<T: Copy>(rng: &mut Rng, things: &[T]) -> T {
-    things[rng.below(things.len() as u64) as usize]
-}

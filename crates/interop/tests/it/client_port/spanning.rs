@@ -8,6 +8,7 @@ mod faults;
 mod waiting;
 
 use quorate_client::{Client, Reply};
+use quorate_interop::router::{self, words};
 use quorate_interop::{Hosts, Talk, shown};
 
 /// Three shards, with `replicas` replicas each. Keys with the tags `{b}`, `{c}` and `{a}` are on the first, the second and the third.
@@ -27,21 +28,13 @@ fn say(client: &mut Client, lines: &str) -> String {
 
 type Words = Vec<String>;
 
-fn words(line: &str) -> Words {
-    line.split(' ').map(str::to_owned).collect()
-}
-
 fn pipeline(lines: &str) -> Vec<Words> {
     lines.split("; ").map(words).collect()
 }
 
 /// Sends requests in one pipeline, and returns their replies.
 fn exchange(client: &mut Client, requests: &[Words]) -> Vec<Reply> {
-    for request in requests {
-        client.push(request);
-    }
-    client.flush().expect("the server takes requests");
-    requests.iter().map(|_| client.receive().expect("the server answers")).collect()
+    router::pipeline(client, requests).expect("the server answers")
 }
 
 fn eval(client: &mut Client, script: &str, rest: &str) -> String {

@@ -6,11 +6,10 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use quorate_client::Client;
-use quorate_interop::{Hosts, Server, Talk, await_that};
+use quorate_interop::{Hosts, Server, Talk, await_that, one_of};
 use quorate_stdx::Rng;
 
 use super::operator::parts_of;
-use crate::server::one_of;
 
 /// The addresses of a proxy, and of the client ports of the primary and of a replica.
 type Gateways = [SocketAddr; 3];

@@ -7,10 +7,8 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Hosts, Make, Server, TIMEOUT, Talk, Wire, await_data, pause, setting};
+use quorate_interop::{Hosts, Make, Server, TIMEOUT, Talk, Wire, await_data, one_of, pause, setting};
 use quorate_stdx::Rng;
-
-use super::one_of;
 
 /// `S` stands for the key of a string, `L` for that of a list, and `V` for a value. `;` separates requests.
 const REQUESTS: &[&str] = &[

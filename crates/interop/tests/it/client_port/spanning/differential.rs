@@ -8,11 +8,12 @@ mod requests;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_data, await_that, items, pause, setting, shown};
+use quorate_interop::{
+    Hosts, Make, Server, Talk, Traffic, await_data, await_that, items, one_of, pause, setting, shown,
+};
 use quorate_stdx::Rng;
 
 use super::{Words, exchange, pipeline, sum, words};
-use crate::server::one_of;
 
 /// Requests of one seed. Each seed begins with the same data.
 const SESSION: u64 = 1000;
@@ -69,9 +70,9 @@ impl Pair {
             self.compare(&[words(db), words("dbsize")], place);
             let keys = Vec::from_iter(items(&self.redis.reply("keys *")).iter().map(shown));
             let may_be_hash = keys.iter().filter(|key| key.starts_with(['H', 'D', 'T']));
-            let persist = |key: &String| requests::eval(PERSIST_FIELDS, words(&format!("1 {key}")));
+            let persist = |key: &String| requests::eval(PERSIST_FIELDS, words(format!("1 {key}")));
             self.compare(&Vec::from_iter(may_be_hash.map(persist)), place);
-            self.compare(&Vec::from_iter(keys.iter().map(|key| words(&format!("debug digest-value {key}")))), place);
+            self.compare(&Vec::from_iter(keys.iter().map(|key| words(format!("debug digest-value {key}")))), place);
         }
         let groups = ["{a}", "{b}", "{c}"].map(|tag| format!("xpending X{tag} g; xinfo groups X{tag}"));
         self.compare(&pipeline(&groups.join("; ")), place);
@@ -100,11 +101,10 @@ fn play(seed: u64, gateways: &mut [Pair], [subscribers, operator]: &mut [Pair; 2
             }
             8 => {
                 let key = format!("{}{{{}}}", one_of(&mut rng, &["T", "D"]), one_of(&mut rng, &["a", "b", "c"]));
-                operator.compare(&[words(&format!("pexpire {key} 1"))], &place);
+                operator.compare(&[words(format!("pexpire {key} 1"))], &place);
                 let since = Instant::now();
                 await_that("the key has expired", || since.elapsed() > Duration::from_millis(2));
-                gateway
-                    .compare(&[vec![words(&format!("mget {key} T{{a}} T{{b}}"))], requests.clone()].concat(), &place);
+                gateway.compare(&[vec![words(format!("mget {key} T{{a}} T{{b}}"))], requests.clone()].concat(), &place);
             }
             _ => gateway.compare(&requests, &place),
         }

@@ -1,8 +1,7 @@
 //! Draws what applications do, and what happens meanwhile.
 
+use quorate_interop::one_of;
 use quorate_stdx::Rng;
-
-use crate::server::one_of;
 
 const KB: usize = 1000;
 const MB: usize = 1000 * KB;

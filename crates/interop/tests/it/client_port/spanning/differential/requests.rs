@@ -1,9 +1,9 @@
 //! Draws the requests of the differential test. None has a reply whose order Redis leaves open.
 
+use quorate_interop::one_of;
 use quorate_stdx::Rng;
 
 use crate::client_port::spanning::{Words, words};
-use crate::server::one_of;
 
 /// A capital letter stands for a key with any of three hash tags: `L` for a list, `S` a set, `Z` a sorted set, `X` a stream,
 /// `H` a hash, `T` a string, `D` a destination, and `K` any of these. `C` is a channel, `N` a digit, and `V` a value.
@@ -164,9 +164,9 @@ pub(super) fn filling() -> Vec<Words> {
     for (tag, count) in [("{a}", 600), ("{b}", 600), ("{c}", 3)] {
         let each = |form: &str| (1..=count).map(|n| form.replace('N', &n.to_string())).collect::<String>();
         let forms = [("rpush L", " N"), ("sadd S", " N"), ("zadd Z", " N N"), ("hset H", " N N")];
-        all.extend(forms.map(|(head, form)| words(&format!("{head}{tag}{}", each(form)))));
-        all.extend((1..=count).map(|n| words(&format!("xadd X{tag} 1-{n} f v"))));
-        all.push(words(&format!("xgroup create X{tag} g 0")));
+        all.extend(forms.map(|(head, form)| words(format!("{head}{tag}{}", each(form)))));
+        all.extend((1..=count).map(|n| words(format!("xadd X{tag} 1-{n} f v"))));
+        all.push(words(format!("xgroup create X{tag} g 0")));
     }
     all
 }
