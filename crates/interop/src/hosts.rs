@@ -219,7 +219,7 @@ impl Hosts {
     /// Runs `work` on a host. The sockets, threads and processes that it creates belong to that host.
     pub fn within<R: Send>(&self, host: usize, work: impl FnOnce() -> R + Send) -> R {
         match &self.lan {
-            Some(lan) => lan.within(host, work).unwrap_or_else(|why| panic!("{why}")),
+            Some(lan) => lan.within(host, work),
             None => work(),
         }
     }

@@ -43,7 +43,7 @@ impl Options {
     pub fn run(self) -> Score {
         let lan = Lan::create(2).inspect_err(|why| println!("SKIPPED the traffic: {why}")).ok();
         let rows = in_parallel(2, vec![(0, Make::Ours), (1, Make::Redis)], |(host, make)| match &lan {
-            Some(lan) => lan.within(host, || self.measure(make, true)).expect("the measurement ends"),
+            Some(lan) => lan.within(host, || self.measure(make, true)),
             None => self.measure(make, false),
         });
         println!("{} nodes in each cluster, idle for {} s at default settings\n", self.nodes, self.length.as_secs());

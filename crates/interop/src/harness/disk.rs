@@ -55,40 +55,32 @@ impl Disk {
     }
 
     /// Takes all free space, or gives it back.
-    ///
-    /// # Errors
-    /// The reason if the file that takes the space can't be created or removed.
-    pub fn set_full(&self, is_full: bool) -> Result<(), String> {
+    pub fn set_full(&self, is_full: bool) {
         let path = self.path().join("filler");
         if !is_full {
-            return std::fs::remove_file(path).map_err(|error| error.to_string());
+            return std::fs::remove_file(path).expect("the disk is full");
         }
-        let file = File::create(path).map_err(|error| error.to_string())?;
+        let file = File::create(path).expect("the disk has room for an empty file");
         let mut length = 0;
         for piece in [1 << 24, 1 << 17, 1 << 10] {
             while length < SIZE && fallocate(&file, FallocateFlags::empty(), length, piece).is_ok() {
                 length += piece;
             }
         }
-        Ok(())
     }
 
     /// Switches the power off and on again. No process may use the disk.
-    ///
-    /// # Errors
-    /// The reason if the disk can't be mounted again.
-    pub fn lose_power(&self) -> Result<(), String> {
-        let root = File::open(self.path()).map_err(|error| error.to_string())?;
+    pub fn lose_power(&self) {
+        let root = File::open(self.path()).expect("the disk is mounted");
         // SAFETY: the kernel reads a `u32` for this opcode, and writes nothing to this process's memory.
-        let done = unsafe { ioctl(&root, Setter::<SHUT_DOWN, u32>::new(WITHOUT_FLUSH)) };
-        done.map_err(|error| format!("can't switch a disk off: {error}"))?;
+        unsafe { ioctl(&root, Setter::<SHUT_DOWN, u32>::new(WITHOUT_FLUSH)) }.expect("ext4 can be shut down");
         drop(root);
-        unmount(&self.path())?;
+        unmount(&self.path()).expect("no process uses the disk");
         // The mount namespace of another test may still have the dead file system. The same file would lead to it again.
         let copy = self.image() + "-copy";
-        run(&["cp", "--sparse=always", &self.image(), &copy], "")?;
-        std::fs::rename(copy, self.image()).map_err(|error| error.to_string())?;
-        self.mount()
+        run(&["cp", "--sparse=always", &self.image(), &copy], "").expect("there is room for a copy");
+        std::fs::rename(copy, self.image()).expect("the copy exists");
+        self.mount().expect("the disk was mounted before");
     }
 }
 

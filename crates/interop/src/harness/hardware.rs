@@ -20,7 +20,7 @@ const CLOCK_OFFSET: u64 = 0;
 const SYNC_DELAY: u64 = 8;
 const DELAYED_SYNCS: u64 = 16;
 const BOOTS: u64 = 24;
-const SIZE: usize = 32;
+const SIZE: u64 = 32;
 
 /// The clock and the disk of one host, with or without a namespace.
 pub struct Hardware {
@@ -30,28 +30,23 @@ pub struct Hardware {
 
 impl Default for Hardware {
     fn default() -> Hardware {
-        Hardware::create().expect("there is a C compiler")
+        let directory = tempfile::tempdir().expect("a temporary directory can be created");
+        let library = directory.path().join("hardware.so");
+        // A compiler would disturb the runs that are under way.
+        static COMPILED: OnceLock<Vec<u8>> = OnceLock::new();
+        let compiled = COMPILED.get_or_init(|| {
+            let compile = ["cc", "-shared", "-fPIC", "-o", &library.to_string_lossy(), "-x", "c", "-"];
+            run(&compile, include_str!("hardware.c")).expect("there is a C compiler");
+            std::fs::read(&library).expect("the compiler has written it")
+        });
+        std::fs::write(&library, compiled).expect("the file can be written");
+        let dials = File::create_new(directory.path().join("dials")).expect("the file can be created");
+        dials.set_len(SIZE).expect("the file can be written");
+        Hardware { dials, directory }
     }
 }
 
 impl Hardware {
-    pub(super) fn create() -> Result<Hardware, String> {
-        let failed = |error: std::io::Error| error.to_string();
-        let directory = tempfile::tempdir().map_err(failed)?;
-        let library = directory.path().join("hardware.so");
-        // A compiler would disturb the runs that are under way.
-        static COMPILED: OnceLock<Result<Vec<u8>, String>> = OnceLock::new();
-        let compiled = COMPILED.get_or_init(|| {
-            let path = library.to_string_lossy();
-            run(&["cc", "-shared", "-fPIC", "-o", &path, "-x", "c", "-"], include_str!("hardware.c"))?;
-            std::fs::read(&library).map_err(failed)
-        });
-        std::fs::write(&library, compiled.as_ref()?).map_err(failed)?;
-        let dials = File::create_new(directory.path().join("dials")).map_err(failed)?;
-        dials.write_all_at(&[0; SIZE], 0).map_err(failed)?;
-        Ok(Hardware { dials, directory })
-    }
-
     /// The environment of a program that uses this hardware.
     pub(super) fn variables(&self) -> [(&str, PathBuf); 2] {
         let path = self.directory.path();

@@ -150,7 +150,7 @@ impl Lan {
         self.journal.note(format!("# Left out: each packet between two hosts takes {delay:?}, as with tc's netem."));
         for host in (0..self.names.len()).filter(|host| *host != near && self.machines[*host] == *host) {
             let tun =
-                self.within(host, latency::create)?.map_err(|error| format!("can't create a TUN device: {error}"))?;
+                self.within(host, latency::create).map_err(|error| format!("can't create a TUN device: {error}"))?;
             self.relays.repeat(latency::relay(tun, delay));
             let lines = format!(
                 "link set {device} up\nroute add default dev {device} table 1\nroute add throw {to_near} table 1\n\
@@ -230,16 +230,13 @@ impl Lan {
     }
 
     /// Runs `work` in a thread on a host. The sockets, threads and processes that it creates belong to that host.
-    ///
-    /// # Errors
-    /// The reason if this process can't enter the namespace.
-    pub fn within<R: Send>(&self, host: usize, work: impl FnOnce() -> R + Send) -> Result<R, String> {
-        let path = format!("/run/netns/{}", self.names[self.machines[host]]);
-        let enter = || -> std::io::Result<()> {
-            Ok(move_into_link_name_space(File::open(&path)?.as_fd(), Some(LinkNameSpaceType::Network))?)
+    pub fn within<R: Send>(&self, host: usize, work: impl FnOnce() -> R + Send) -> R {
+        let namespace = File::open(format!("/run/netns/{}", self.names[self.machines[host]])).expect("the host exists");
+        let enter = || {
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).expect("we have created it");
+            work()
         };
-        let ended = std::thread::scope(|scope| scope.spawn(|| enter().map(|()| work())).join());
-        ended.map_err(|_| "a thread panicked")?.map_err(|error| format!("{path}: {error}"))
+        std::thread::scope(|scope| scope.spawn(enter).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 }
 

@@ -114,14 +114,14 @@ impl Hosts {
     pub(super) fn set_disk_full(&self, host: usize, is_full: bool) {
         let command = if is_full { "cat /dev/zero >" } else { "rm" };
         self.note(format!("{command} data{host}/filler"));
-        self.machines().disks[&host].set_full(is_full).unwrap_or_else(|why| panic!("{why}"));
+        self.machines().disks[&host].set_full(is_full);
     }
 
     /// Removes what a power-off takes from a server's disk. Its process must have ended.
     pub(super) fn lose_power(&self, host: usize) {
         self.note(format!("# Left out: the disk of host {host} loses what was not synced."));
         match self.machines().disks.get(&host) {
-            Some(disk) => disk.lose_power().unwrap_or_else(|why| panic!("{why}")),
+            Some(disk) => disk.lose_power(),
             // Without nodes.conf, a node would be a new one, which an operator has to add.
             None => self.remove_files(host, |name| name != "nodes.conf"),
         }

@@ -284,5 +284,5 @@ fn up_says_that_port_6379_is_taken_and_names_another() {
         assert_contains(&local.must("up"), &["Port 6379 is taken", "Connect with: redis-cli -p 6390\n"]);
         await_that("that port takes a write", || try_ask(localhost(6390), "SET hello world") == "OK");
     };
-    Lan::create(2).unwrap().within(0, in_own_network).unwrap();
+    Lan::create(2).unwrap().within(0, in_own_network);
 }

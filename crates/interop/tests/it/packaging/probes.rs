@@ -34,5 +34,5 @@ fn the_address_for_all_includes_both_families() {
         await_that("the port answers over IPv4", || is_live(9121));
         Wire::to((Ipv6Addr::LOCALHOST, 9121).into()).ask("GET /live HTTP/1.1\r\nHost: localhost\r\n", "HTTP/1.1 200");
     };
-    Lan::create(2).unwrap().within(0, check).unwrap();
+    Lan::create(2).unwrap().within(0, check);
 }

@@ -40,7 +40,7 @@ fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
         std::os::unix::fs::symlink(disk.path(), shop.path(&format!("host{host}"))).unwrap();
         shop.start(host);
     }
-    let fill = |host: usize| disks[host - 1].set_full(true).unwrap();
+    let fill = |host: usize| disks[host - 1].set_full(true);
     let is_readable = |shop: &Hosts| (1..=3).all(|host| shop.ask(host, 6379, "get order") == "paid");
 
     let first = shop.roles()[0];
@@ -71,7 +71,7 @@ fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
     await_that("writes are refused", || shop.ask(1, 6379, "set other 2").starts_with("MISCONF"));
 
     for disk in &disks {
-        disk.set_full(false).unwrap();
+        disk.set_full(false);
     }
     shop.await_write(1, "set other 3");
     shop.await_health("sync set of 3");
@@ -94,11 +94,11 @@ fn a_server_warns_and_then_refuses_writes_before_they_run() {
     server.ask("BGREWRITEAOF");
     server.await_info("aof_last_bgrewrite_status", "err");
 
-    disk.set_full(false).unwrap();
+    disk.set_full(false);
     server.await_info("aof_last_bgrewrite_status", "ok");
     await_that("writes resume", || set("last", 1) == "OK");
     server.kill();
-    disk.lose_power().unwrap();
+    disk.lose_power();
     server.restart();
     assert_eq!(server.key_count(), stored + 1);
 }
@@ -110,7 +110,7 @@ fn a_replica_with_a_full_disk_keeps_no_endless_log_and_writes_its_files_later() 
     let mut replica = on(&disk, &primary.replicaof());
     replica.await_link();
     replica.await_info("aof_follows_data", "1");
-    disk.set_full(true).unwrap();
+    disk.set_full(true);
     for _ in 0..72 {
         assert_eq!(primary.ask_words(&["SET", "large", &"x".repeat(MIB)]), "OK");
         primary.ask("INCR count");
@@ -119,11 +119,11 @@ fn a_replica_with_a_full_disk_keeps_no_endless_log_and_writes_its_files_later() 
     replica.await_info("aof_buffer_length", "0");
     assert_eq!(primary.ask("INCR count; WAITAOF 0 1 200"), "73; [0 0]");
 
-    disk.set_full(false).unwrap();
+    disk.set_full(false);
     assert_eq!(primary.ask("INCR count; WAITAOF 0 1 0"), "74; [0 1]");
     primary.kill();
     replica.kill();
-    disk.lose_power().unwrap();
+    disk.lose_power();
     replica.restart();
     assert_eq!(replica.ask("GET count"), "74");
 }
@@ -133,12 +133,12 @@ fn a_full_sync_that_did_not_fit_begins_again_as_soon_as_there_is_room() {
     let Some(disk) = disk() else { return };
     let primary = Server::configured(Ours, "repl-diskless-sync-delay 0");
     let replica = on(&disk, "repl-diskless-load disabled");
-    disk.set_full(true).unwrap();
+    disk.set_full(true);
     replica.order(&primary.replicaof());
     replica.await_log("The next attempt is in 10 s");
     let paused_at = Instant::now();
     replica.await_info("disk_full", "1");
-    disk.set_full(false).unwrap();
+    disk.set_full(false);
     replica.await_link();
     assert_in_time!(paused_at.elapsed() < Duration::from_secs(9), "the replica has waited for the end of its pause");
 }

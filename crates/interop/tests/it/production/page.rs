@@ -72,7 +72,7 @@ impl Site {
         self.shop.suffer(&Fault::Cut(cables), || {
             self.containers.clear();
             for disk in &self.disks {
-                disk.lose_power().unwrap();
+                disk.lose_power();
             }
         });
     }

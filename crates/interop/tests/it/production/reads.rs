@@ -114,7 +114,7 @@ fn play_history(seed: u64) {
         let mut router = Router::with(directory.into(), Limits::of(Duration::from_secs(2)));
         router.greeting = Some(vec!["AUTH".to_owned(), password.clone()]);
         let dice = Rng::new(seed * 100 + number as u64);
-        lan.within(0, || count_and_read(traffic, router, dice, number < 3, &shown_counts)).unwrap();
+        lan.within(0, || count_and_read(traffic, router, dice, number < 3, &shown_counts));
     };
     let faults = |traffic: &Traffic| {
         let mut dice = Rng::new(seed);
