@@ -17,7 +17,7 @@ pub use self::cases::{CLUSTER_CASES, Case, SENTINEL_CASES};
 pub use self::load::Load;
 pub use self::pauses::{Failure, Pause, Trial};
 pub use self::suite::{Row, WriteCounts};
-use self::table::{growth_table, table};
+use self::table::table;
 use crate::harness::are_possible;
 use crate::harness::runs::{Score, Verdict, play_all, seconds};
 
@@ -62,9 +62,6 @@ pub struct Suite {
     /// Use `sync-replication yes`, and fail if a write is lost or two servers lead at once.
     #[arg(long)]
     durable: bool,
-    /// Also play each fault this often without durable writes, and compare the outages.
-    #[arg(long, value_name = "RUNS", default_value_t = 0, requires = "durable")]
-    baseline: usize,
     /// Number of runs at the same time. Too many of them starve each other.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
@@ -88,24 +85,21 @@ impl Options {
 }
 
 impl Suite {
-    /// Plays the chosen cases, or all, and their baseline, and prints the tables. `timeout` replaces those of the cases.
+    /// Plays the chosen cases, or all, and prints the table. `timeout` replaces those of the cases.
     fn run(&self, cases: &[Case], chosen: &[String], timeout: Option<u64>) -> Score {
         let mut runs = Vec::new();
         for case in cases.iter().filter(|case| chosen.is_empty() || chosen.iter().any(|name| name == case.name)) {
             println!("{}: {}", case.name, case.what);
             let case = Case { timeout: timeout.map_or(case.timeout, Duration::from_millis), ..*case };
-            let run = |number| (format!("{}, run {number}", case.name), (case, self.durable && number <= self.runs));
-            runs.extend((1..=self.runs + self.baseline).map(run));
+            runs.extend((1..=self.runs).map(|number| (format!("{}, run {number}", case.name), case)));
         }
-        let (rows, score) = play_all(self.jobs, runs, |(case, is_durable)| {
-            let row = case.play(self.length, is_durable)?;
-            let is_good = !is_durable || row.lost.total() == 0 && row.overlap.is_zero();
+        let (rows, score) = play_all(self.jobs, runs, |case| {
+            let row = case.play(self.length, self.durable)?;
+            let is_good = !self.durable || row.lost.total() == 0 && row.overlap.is_zero();
             Ok(Verdict { is_good, text: format!("{row:?}"), result: row })
         });
-        let (rows, baseline): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| row.is_durable == self.durable);
-        let outages = |rows: &[Row]| rows.iter().map(|row| (row.name, row.outage)).collect::<Vec<_>>();
         println!("faults that are undone later last {} s\n", self.length.as_secs());
-        println!("{}{}", table(&rows, cases[0].is_for_cluster()), growth_table(&outages(&baseline), &outages(&rows)));
+        println!("{}", table(&rows, cases[0].is_for_cluster()));
         score
     }
 }

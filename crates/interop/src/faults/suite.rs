@@ -25,8 +25,6 @@ const SENTINELS_START_MAX: Duration = Duration::from_secs(3);
 pub struct Row {
     pub name: &'static str,
     pub timeout: Duration,
-    /// `sync-replication yes`
-    pub is_durable: bool,
     /// The longest time without an acknowledged write of any roaming client.
     pub outage: Duration,
     /// In a cluster, the longest time that one client had no acknowledged write to a slot of another primary.
@@ -206,7 +204,6 @@ impl Case {
         Ok(Row {
             name: self.name,
             timeout: self.timeout,
-            is_durable,
             outage: outage(&roaming.writes(), struck),
             elsewhere: elsewhere.longest_wait(struck),
             apart: apart.longest_wait(struck),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Pause, Row};
 use crate::harness::runs::name;
+use crate::median;
 
 /// A heading, and the cell below it for the runs of one fault.
 type Column<R> = (&'static str, fn(&[R]) -> String);
@@ -52,32 +53,10 @@ pub(super) fn pause_table(pauses: &[Pause]) -> String {
     markdown(&columns, pauses.chunk_by(|one, next| one.failure == next.failure))
 }
 
-/// The table of each fault's median outage without and with durable writes. It is empty without runs of both kinds.
-pub(super) fn growth_table(asynchronous: &[(&str, Duration)], durable: &[(&str, Duration)]) -> String {
-    let line = |runs: &[(&str, Duration)]| {
-        let (name, _) = runs[0];
-        let outage = |&(fault, outage): &(&str, Duration)| (fault == name).then_some(outage);
-        let before = median(asynchronous, outage)?;
-        let after = median(runs, outage)?;
-        Some(format!("| {name} | {before} | {after} | {} |\n", after - before))
-    };
-    let lines: String = durable.chunk_by(|(fault, _), (next_fault, _)| fault == next_fault).filter_map(line).collect();
-    if lines.is_empty() {
-        return lines;
-    }
-    format!("\n| fault | asynchronous outage, ms | durable outage, ms | growth, ms |\n|---|---|---|---|\n{lines}")
-}
-
-/// In milliseconds; `None` if no run has this time.
-fn median<R>(runs: &[R], time: impl Fn(&R) -> Option<Duration>) -> Option<i128> {
-    let mut times: Vec<Duration> = runs.iter().filter_map(time).collect();
-    times.sort_unstable();
-    times.get(times.len() / 2).map(|time| time.as_millis() as i128)
-}
-
-/// The cell for a median.
+/// The median in milliseconds, of the runs that have this time.
 fn typical<R>(runs: &[R], time: fn(&R) -> Option<Duration>) -> String {
-    median(runs, time).map_or("-".to_owned(), |time| time.to_string())
+    let times = Vec::from_iter(runs.iter().filter_map(time).map(|time| time.as_millis() as f64));
+    if times.is_empty() { "-".to_owned() } else { median(times).to_string() }
 }
 
 fn worst<R>(runs: &[R], time: fn(&R) -> Duration) -> String {
@@ -91,16 +70,4 @@ fn sum(runs: &[Pause], count: fn(&Pause) -> usize) -> String {
 fn lost(runs: &[Row], counts: fn(&Row) -> (usize, usize)) -> String {
     let (lost, acknowledged) = runs.iter().map(counts).max().unwrap_or_default();
     format!("{lost} of {acknowledged}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn outages_are_compared_by_their_medians() {
-        let runs = |times: [u64; 3]| times.map(|time| ("kill", Duration::from_millis(time)));
-        assert!(growth_table(&runs([90, 500, 80]), &runs([70, 60, 900])).ends_with("| kill | 90 | 70 | -20 |\n"));
-        assert_eq!(growth_table(&[], &runs([1, 2, 3])), "");
-    }
 }
