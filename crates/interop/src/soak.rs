@@ -72,7 +72,7 @@ const OF_ALL: &[&str] = &["--enable-debug-command", "yes", "--repl-diskless-sync
 
 fn follow(primary: &Server) -> Server {
     let replica = Server::start(OF_ALL);
-    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
+    replica.order(&primary.replicaof());
     replica
 }
 

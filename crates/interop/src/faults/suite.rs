@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use super::cases::{Case, EARLY, REPLICA};
 use crate::await_that;
-use crate::cluster::slot;
 use crate::harness::deployment::{Deployment, Layout, Program, Role};
 use crate::harness::fault::Fault;
 use crate::router::{Directory, Discovery, Limits};
@@ -79,13 +78,9 @@ impl Kind {
             Kind::Elsewhere | Kind::Apart if !is_cluster => 0,
             _ => 2,
         };
-        let key = |number: usize| {
-            let primary = if self == Kind::Elsewhere { 1 + number } else { 0 };
-            let slots = primary * 16384 / 3..(primary + 1) * 16384 / 3;
-            let is_there = |key: &String| slots.contains(&usize::from(slot(key.as_bytes())));
-            (0..16384).map(|try_| format!("{self:?}:{number}:{try_}")).find(is_there).expect("a third of all keys fits")
-        };
-        (0..count).map(key).collect()
+        // The three primaries own these hash tags.
+        let tags = if self == Kind::Elsewhere { ["{c}", "{a}"] } else { ["{b}"; 2] };
+        (0..count).map(|number| format!("{}{self:?}:{number}", tags[number % 2])).collect()
     }
 
     fn start(self, deployment: &Deployment) -> Writers {
