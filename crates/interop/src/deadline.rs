@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 /// Time limit for an operation that normally ends at once.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(2);
+const LONGEST_PAUSE: Duration = Duration::from_millis(300);
 
 /// Begins the message of a panic because something took too long.
 pub const MISSED_DEADLINE: &str = "MISSED DEADLINE: ";
@@ -63,12 +64,16 @@ pub fn await_data(what: &str, holds: impl FnMut() -> bool) {
 
 pub(crate) fn comes_true(mut holds: impl FnMut() -> bool) -> bool {
     let start = Instant::now();
+    let mut polled_at = start;
     while !holds() {
-        if start.elapsed() > 2 * TIMEOUT {
+        let waited = start.elapsed();
+        if waited > 2 * TIMEOUT {
             return false;
         }
-        // Most polls connect to several servers, so a long wait polls less often.
-        std::thread::park_timeout((start.elapsed() / 50).clamp(PAUSE, 10 * PAUSE));
+        // Most polls connect to several servers, so a long wait polls less often. A poll that starts a tool is rarer still.
+        let after_costly_poll = (3 * polled_at.elapsed()).min(waited / 4).min(LONGEST_PAUSE);
+        std::thread::park_timeout((waited / 50).clamp(PAUSE, 10 * PAUSE).max(after_costly_poll));
+        polled_at = Instant::now();
     }
     true
 }
