@@ -24,7 +24,8 @@ pub trait Host {
     /// `redis.set_repl`: selects the destinations of the following commands' effects.
     fn set_replication(&mut self, replicate: Replicate);
 
-    /// `redis.acl_check_cmd`: whether the script's user may run `argv`; `None` if the command does not exist.
+    /// `redis.acl_check_cmd`: whether the script's user may run `argv`; `None` for an unknown command or a wrong number of
+    /// arguments.
     fn may_run(&mut self, argv: &[&[u8]]) -> Option<bool>;
 
     /// Whether the script must end. The engine asks before each command and every few thousand steps of a script. After

@@ -25,7 +25,7 @@ pub(crate) const DIFFERENCES: &[(&str, &str)] = &[
     ("return {double=0/0}", "nan"),
     ("return {double=1e300}", "1e+300"),
     ("return {double=2^60}", "1152921504606846976"),
-    // The server takes a command with a wrong number of arguments for an invalid one.
+    // Redis 8 refuses a wrong number of arguments too, in other words.
     (r#"return redis.acl_check_cmd("get")"#, "Invalid command passed to redis.acl_check_cmd()"),
     // Luau does not know the name of what is nil.
     ("redis.foo()", CALLS_NIL),
