@@ -166,11 +166,7 @@ impl Router {
         let deadline = Instant::now() + TIMEOUT;
         let mut is_first = true;
         loop {
-            crate::assert_in_time!(
-                Instant::now() < deadline,
-                "no node answers {:?}",
-                words.first().map(|word| word.escape_ascii())
-            );
+            crate::assert_in_time!(Instant::now() < deadline, "no node answers {}", words[0].escape_ascii());
             if let Some(reply) = self.send(key, &[words]).ok().and_then(|(_, mut replies)| replies.pop())
                 && !matches!(error_code(&reply), Some("MOVED" | "CLUSTERDOWN"))
             {

@@ -109,12 +109,9 @@ impl Talk for Client {
 
     fn fill(&mut self, portion: usize, requests: impl IntoIterator<Item = String>) {
         for requests in Vec::from_iter(requests).chunks(portion) {
-            for request in requests {
-                self.push(&request.split(' ').collect::<Vec<_>>());
-            }
-            self.flush().expect("the server takes requests");
-            for request in requests {
-                let reply = self.receive().expect("the server answers");
+            let words = Vec::from_iter(requests.iter().map(|request| Vec::from_iter(request.split(' '))));
+            let replies = crate::router::pipeline(self, &words).expect("the server answers");
+            for (request, reply) in requests.iter().zip(replies) {
                 assert!(!matches!(reply, Reply::Error(_)), "{request:.200}: {}", shown(&reply));
             }
         }

@@ -53,11 +53,8 @@ impl Hosts {
             require(sentinel.named_primary() == port, sentinel, "names another primary")?;
             check_view(self.sentinels.len(), self.servers.len(), |name| sentinel.field(name))
                 .map_err(|flaw| format!("port {} {flaw}", sentinel.port()))?;
-            require(
-                sentinel.try_ask(&format!("SENTINEL CKQUORUM {NAME}")).starts_with("OK"),
-                sentinel,
-                "has no quorum",
-            )?;
+            let quorum = sentinel.try_ask(&format!("SENTINEL CKQUORUM {NAME}"));
+            require(quorum.starts_with("OK"), sentinel, "has no quorum")?;
         }
         Ok(())
     }
