@@ -21,7 +21,7 @@ mod year;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_client::Client;
+use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::cluster::{EVEN, addresses, ask_any, lone, start_all};
 use quorate_interop::peers::has_program;
@@ -146,6 +146,17 @@ fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
     }
     nodes.kill(0);
     await_data("the cluster has all keys", || has_all_keys(&nodes));
+}
+
+/// The empty primary is back before a node has missed it. A full sync would then empty its replica.
+#[test]
+fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_everything() {
+    let Some(mut nodes) = form(&[Ours; 6], &[]).map(filled) else { return };
+    nodes.start(0);
+    assert!(matches!(nodes.node(0).call(&["SET", "key:0", "2"]), Some(Reply::Error(_))), "the node must refuse writes");
+    await_data("the cluster has all keys", || has_all_keys(&nodes));
+    nodes.node(0).await_link();
+    nodes.await_agreement();
 }
 
 #[test]
