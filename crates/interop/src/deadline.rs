@@ -7,12 +7,14 @@
 //! A write that never arrives looks like a late one. So a wait for data uses [`await_data`], which is never repeated.
 
 use std::fmt::Debug;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// Time limit for an operation that normally ends at once.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(2);
-const LONGEST_PAUSE: Duration = Duration::from_millis(300);
+/// Whether a test has run a program to its end since the last poll.
+pub(crate) static HAS_RUN_PROGRAM: AtomicBool = AtomicBool::new(false);
 
 /// Begins the message of a panic because something took too long.
 pub const MISSED_DEADLINE: &str = "MISSED DEADLINE: ";
@@ -64,16 +66,14 @@ pub fn await_data(what: &str, holds: impl FnMut() -> bool) {
 
 pub(crate) fn comes_true(mut holds: impl FnMut() -> bool) -> bool {
     let start = Instant::now();
-    let mut polled_at = start;
     while !holds() {
         let waited = start.elapsed();
         if waited > 2 * TIMEOUT {
             return false;
         }
-        // Most polls connect to several servers, so a long wait polls less often. A poll that starts a tool is rarer still.
-        let after_costly_poll = (3 * polled_at.elapsed()).min(waited / 4).min(LONGEST_PAUSE);
-        std::thread::park_timeout((waited / 50).clamp(PAUSE, 10 * PAUSE).max(after_costly_poll));
-        polled_at = Instant::now();
+        // Most polls connect to several servers, so a long wait polls less often. A program costs ten times as much.
+        let cost = if HAS_RUN_PROGRAM.swap(false, Relaxed) { 10 } else { 1 };
+        std::thread::park_timeout((cost * waited / 50).clamp(PAUSE, cost * 10 * PAUSE));
     }
     true
 }

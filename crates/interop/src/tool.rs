@@ -57,6 +57,7 @@ impl Ran {
     /// If it can't be started.
     pub fn of(command: &mut Command) -> Ran {
         let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        crate::deadline::HAS_RUN_PROGRAM.store(true, std::sync::atomic::Ordering::Relaxed);
         let [out, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
         Ran { code: output.status.code(), out, errors, command: format!("{command:?}") }
     }

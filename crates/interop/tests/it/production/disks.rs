@@ -46,12 +46,12 @@ fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
     let first = shop.roles()[0];
     let filled_at = std::time::Instant::now();
     fill(first);
-    await_that("a replica has taken over", || {
+    while !shop.ask(first, 6380, "role").starts_with("slave") {
         let replies = shop.ask(first, 6379, "-r 20 -i 0.01 set other 0");
         let has_waited = filled_at.elapsed().as_secs() >= 2;
         assert!(has_waited || !replies.contains("MISCONF"), "{replies}");
-        shop.ask(first, 6380, "role").starts_with("slave")
-    });
+        assert_in_time!(filled_at.elapsed().as_secs() < 60, "no replica has taken over");
+    }
     shop.await_write(first, "set order paid");
 
     let second = shop.primary();
