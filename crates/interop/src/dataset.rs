@@ -126,7 +126,7 @@ fn stream(key: &str, n: u64) -> Requests {
     requests
 }
 
-/// The same with two consumer groups, one of them with pending entries.
+/// Like [`stream`], with two consumer groups, one of them with pending entries.
 fn read_stream(key: &str, n: u64) -> Requests {
     let reads = [
         format!("XGROUP CREATE {key} readers 0"),

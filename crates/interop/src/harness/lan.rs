@@ -18,7 +18,7 @@ use super::latency;
 use crate::traffic::Crew;
 
 pub struct Lan {
-    names: Vec<String>,
+    pub(super) names: Vec<String>,
     /// The present address of each host.
     addresses: Vec<IpAddr>,
     /// For each host, the one whose namespace and address it uses. That is usually itself.
@@ -79,11 +79,6 @@ impl Lan {
 
     pub fn ip(host: usize) -> Ipv4Addr {
         Ipv4Addr::new(10, 77, 0, u8::try_from(host + 1).unwrap_or(u8::MAX))
-    }
-
-    /// The number of hosts.
-    pub(super) fn size(&self) -> usize {
-        self.names.len()
     }
 
     pub(crate) fn address(&self, host: usize) -> IpAddr {

@@ -27,7 +27,7 @@ impl Hosts {
     pub(super) fn on_machines(lan: Lan, has_names: bool) -> Hosts {
         let mut hosts = Hosts::of(Vec::new());
         lan.journal.abbreviate(hosts.place().display(), "$D");
-        for host in 0..lan.size() {
+        for host in 0..lan.names.len() {
             let mut server =
                 Server::in_directory(SocketAddr::new(lan.address(host), 0), hosts.path(&format!("data{host}")));
             server.log = hosts.path(&format!("host{host}.log"));

@@ -243,11 +243,13 @@ fn a_replica_that_starts_with_another_dataset_sets_it_aside_and_follows() {
 
 #[test]
 fn a_replica_that_is_restarted_goes_on_from_its_snapshot() {
-    let [primary, mut replica] = filled_pair(OPTIONS);
+    let [primary, replica] = filled_pair(OPTIONS);
     replica.order("SAVE");
     let port = primary.port().to_string();
-    replica.restart_as(Make::Ours, &[OPTIONS, &["--replicaof", "127.0.0.1", &port]].concat());
-    write_and_compare(&primary, &[&replica], 70);
+    let again = [OPTIONS, &["--replicaof", "127.0.0.1", &port]].concat();
+    let again = Server::start_with(&again, &replica.directory().join("dump.rdb"));
+    drop(replica);
+    write_and_compare(&primary, &[&again], 70);
     assert_eq!(primary.info("sync_full"), "1");
     assert_eq!(primary.info("sync_partial_ok"), "1");
 }

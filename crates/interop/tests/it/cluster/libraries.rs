@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{Hosts, Make, Server, await_that};
+use quorate_interop::{Hosts, Make, Server, await_result, await_that};
 use redis::Commands;
 use redis::cluster::ClusterClient;
 
@@ -98,8 +98,8 @@ fn redis_rs_rides_through_a_failover_and_through_slots_that_move() {
     // A connection of redis-rs keeps trying the node that it knows, so its user has to open a new one.
     let mut kept = Some(connection);
     for key in &keys {
-        let value = retry(&mut kept, || client.get_connection(), |it| it.get::<_, Option<String>>(key));
-        assert_eq!(value.unwrap().as_ref(), Some(key));
+        let read = || retry(&mut kept, || client.get_connection(), |it| it.get::<_, Option<String>>(key));
+        assert_eq!(await_result("the key can be read", read, Result::is_ok).unwrap().as_ref(), Some(key));
     }
     println!("all keys were read again {:?} after the kill", killed.elapsed());
 }

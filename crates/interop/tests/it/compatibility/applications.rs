@@ -86,7 +86,7 @@ pub(crate) fn outlast(place: &Path, host: &str, strategy: &str, ports: &[u16], f
 
 pub(crate) struct Clients {
     scripts: Vec<Process>,
-    /// Those of the scripts, and that of the client in Rust.
+    /// The logs of the scripts, and of the client in Rust.
     logs: Vec<PathBuf>,
 }
 

@@ -6,7 +6,7 @@ mod listpacks;
 use std::process::Command;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Ran, Server, Talk, dataset, items, setting, shown};
+use quorate_interop::{Make, Ran, Server, Talk, dataset, items, shown};
 
 const OPTIONS: &[&str] = &["--enable-debug-command", "yes", "--sanitize-dump-payload", "yes"];
 
@@ -45,7 +45,7 @@ fn a_dataset_of_redis_goes_through_ours_and_back_as_a_file_and_as_payloads() {
     corners::fill(&mut theirs);
     let mut keys = Vec::from_iter(items(&theirs.must("KEYS *")).iter().map(shown));
     assert!(keys.len() > 20);
-    dataset::fill(&mut theirs, setting("QUORATE_KEYS", 20_000), 1).expect("Redis accepts the dataset");
+    dataset::fill(&mut theirs, 20_000, 1).expect("Redis accepts the dataset");
     dataset::fill_large(&mut theirs).expect("Redis accepts the dataset");
     theirs.order("SAVE");
     let whole = |server: &Server| server.ask("DEBUG DIGEST; FCALL twice 0 21");

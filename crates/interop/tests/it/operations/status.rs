@@ -20,7 +20,8 @@ fn status(addresses: &[SocketAddr], options: &[&str]) -> Ran {
 /// Waits until the exit status and the JSON for this node's deployment fit.
 #[track_caller]
 fn await_facts(node: &Server, what: &str, fits: impl Fn(i32, &Value) -> bool) {
-    await_result(what, || status(&[node.address()], &["--json"]), |ran| fits(ran.code.unwrap(), &ran.json()));
+    let ask = || status(&[node.address()], &["--json"]);
+    await_result(what, ask, |ran| fits(ran.code.unwrap(), &serde_json::from_str(&ran.out).unwrap()));
 }
 
 fn count(facts: &Value, state: &str) -> usize {

@@ -80,7 +80,7 @@ fn start_sentinels(shop: &Hosts) -> [Process; 3] {
     [1, 2, 3].map(|host| Process::start(shell(shop, &line(host)).stdout(Stdio::null())))
 }
 
-/// Returns the time at which it has stopped the application.
+/// Follows the guide to the store. Returns the time at which the application has stopped.
 fn migrate(shop: &Hosts, application: &mut Writers) -> Instant {
     // The guide says to name a Sentinel.
     let steps = |heading: &str| {
@@ -100,7 +100,7 @@ fn migrate(shop: &Hosts, application: &mut Writers) -> Instant {
     stopped_at
 }
 
-/// Nobody stops the application.
+/// Follows the guide back to Redis while the application writes.
 fn go_back(shop: &Hosts) {
     let steps = commands("migrate#Go back to Redis");
     let [relay, link, password, follow, rest @ ..] = &steps[..] else { panic!("the guide has changed") };

@@ -282,11 +282,11 @@ fn sentinels_and_clusters_follow_an_old_or_foreign_snapshot_after_a_clean_end() 
     let foreign = std::fs::read(other.directory().join("dump.rdb")).unwrap();
     let watched: fn() -> Hosts = || Hosts::watched_with(&[Make::Ours; 2], "save 3600 1", &[Make::Ours], "").unwrap();
     let cluster: fn() -> Hosts = || Hosts::cluster(1, 1, &["--save", "3600 1"]);
-    for (found, foreign) in [(watched, None), (watched, Some(foreign)), (cluster, None)] {
+    for (found, other_snapshot) in [(watched, None), (watched, Some(foreign)), (cluster, None)] {
         let mut hosts = found();
         let own = save_and_flush(&hosts[0]);
         assert!(hosts[0].shut_down());
-        std::fs::write(hosts[0].directory().join("dump.rdb"), foreign.unwrap_or(own)).unwrap();
+        std::fs::write(hosts[0].directory().join("dump.rdb"), other_snapshot.unwrap_or(own)).unwrap();
         hosts.start(0);
         await_restore(&hosts[0], &hosts[1]);
     }

@@ -16,7 +16,7 @@ const ACCOUNTS: [&str; 6] = ["1{a}", "2{a}", "1{b}", "2{b}", "1{c}", "2{c}"];
 /// Moves a unit, and counts that in a key which it doesn't declare.
 const TRANSFER: &str = "redis.call('decr', KEYS[1]) redis.call('incr', KEYS[2]) return redis.call('incr', 'count')";
 
-/// Its steps are the transfers that were acknowledged, and those whose outcome is unknown.
+/// Counts the transfers that were acknowledged, and those whose outcome is unknown.
 #[derive(Default)]
 struct Tally {
     done: Traffic,
