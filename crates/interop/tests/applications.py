@@ -1,5 +1,6 @@
 """Runs the Python code of docs/applications.md. it/compatibility/applications.rs explains the arguments and the variables."""
 
+import functools
 import os
 import sys
 import time
@@ -32,7 +33,7 @@ for number in range(1, 20_000):
     if strategy == "locks":
         page["locked"](client, "shared", work)
     else:
-        counted = page["retry"](lambda: count(number))
+        counted = page["retry"](functools.partial(count, number))
         assert counted == number, f"write {number} has counted {counted}"
     print("done", flush=True)
     time.sleep(0.02)
