@@ -45,6 +45,8 @@ fn no_message_comes_twice_when_the_node_of_its_publisher_dies() {
         publisher.fill(10, (0..500).map(|number| format!("PUBLISH news {number}")));
         shop.kill(victim);
         shop[gateway].signal("-CONT");
+        // A primary that leads again after its restart lacks the missed messages, so the gateway would close the subscribers.
+        await_that("another host leads", || shop.hosts().into_iter().any(|host| shop.leads(host)));
         shop.start(victim);
         shop.roles();
 
