@@ -5,7 +5,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use quorate_resp::{Protocol, parse_reply};
-use quorate_scripting::{Call, Engine, Host, LogLevel, Options, Replicate, Stop};
+use quorate_scripting::{Call, Engine, Host, InvalidRequest, LogLevel, Options, Replicate, Stop};
 
 const MEMORY: usize = 16 << 20;
 /// After this many calls of `should_stop`, the host kills the script.
@@ -39,8 +39,8 @@ impl Host for Fuzzed<'_> {
     fn set_protocol(&mut self, _: Protocol) {}
     fn log(&mut self, _: LogLevel, _: &[u8]) {}
     fn set_replication(&mut self, _: Replicate) {}
-    fn may_run(&mut self, _: &[&[u8]]) -> Option<bool> {
-        Some(true)
+    fn may_run(&mut self, _: &[&[u8]]) -> Result<bool, InvalidRequest> {
+        Ok(true)
     }
     fn should_stop(&mut self) -> Option<Stop> {
         self.questions += 1;

@@ -4,7 +4,7 @@ use quorate_resp::Protocol;
 use quorate_values::DoubleText;
 use smallvec::SmallVec;
 
-use crate::host::{Host, LogLevel, Replicate};
+use crate::host::{Host, InvalidRequest, LogLevel, Replicate};
 use crate::library;
 use crate::lua::{Frame, Kind, Raised, Results};
 use crate::reply::{self, Pushed, push_error};
@@ -153,8 +153,10 @@ fn acl_check_cmd(frame: &mut Frame<'_>) -> Results {
     let mut numbers = SmallVec::new();
     let argv = arguments(frame, &mut numbers).map_err(|complaint| refuse(frame, complaint))?;
     let Some(host) = host(frame.session()) else { return Err(raise_nonexistent(frame, b"acl_check_cmd")) };
-    let allowed = host.may_run(&argv);
-    let allowed = allowed.ok_or_else(|| refuse(frame, "ERR Invalid command passed to redis.acl_check_cmd()"))?;
+    let allowed = host.may_run(&argv).map_err(|invalid| match invalid {
+        InvalidRequest::UnknownCommand => refuse(frame, "ERR Invalid command passed to redis.acl_check_cmd()"),
+        InvalidRequest::WrongArity => refuse(frame, "ERR Wrong number of args for redis.acl_check_cmd()"),
+    })?;
     frame.push_boolean(allowed);
     Ok(1)
 }

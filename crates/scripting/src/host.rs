@@ -24,9 +24,11 @@ pub trait Host {
     /// `redis.set_repl`: selects the destinations of the following commands' effects.
     fn set_replication(&mut self, replicate: Replicate);
 
-    /// `redis.acl_check_cmd`: whether the script's user may run `argv`; `None` for an unknown command or a wrong number of
-    /// arguments.
-    fn may_run(&mut self, argv: &[&[u8]]) -> Option<bool>;
+    /// `redis.acl_check_cmd`: whether the script's user may run `argv`.
+    ///
+    /// # Errors
+    /// If `argv` is no valid request.
+    fn may_run(&mut self, argv: &[&[u8]]) -> Result<bool, InvalidRequest>;
 
     /// Whether the script must end. The engine asks before each command and every few thousand steps of a script. After
     /// an answer with a reason the script ends, even if it catches errors. Here a host can also notice that a script
@@ -53,6 +55,15 @@ pub struct Replicate {
     pub aof: bool,
     /// Send them to the replicas.
     pub replicas: bool,
+}
+
+/// The reason why [`Host::may_run`] can't check a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InvalidRequest {
+    /// No command has this name.
+    UnknownCommand,
+    /// The command takes another number of arguments.
+    WrongArity,
 }
 
 /// The reason why a script must end early.

@@ -34,7 +34,7 @@ mod trial;
 mod varargs;
 
 pub use engine::{Call, Engine, LoadError, Options, Outcome};
-pub use host::{Host, LogLevel, Replicate, Stop};
+pub use host::{Host, InvalidRequest, LogLevel, Replicate, Stop};
 pub use library::{Function, Functions, Library, LibraryError};
 pub use lua::Held;
 pub use sha::ScriptId;

@@ -2,7 +2,7 @@
 
 use quorate_resp::Protocol;
 
-use crate::{Call, Engine, Host, LogLevel, Options, Replicate, Stop};
+use crate::{Call, Engine, Host, InvalidRequest, LogLevel, Options, Replicate, Stop};
 
 /// A host with prepared answers.
 #[derive(Default)]
@@ -42,8 +42,8 @@ impl Host for Trial {
 
     fn set_replication(&mut self, _: Replicate) {}
 
-    fn may_run(&mut self, _: &[&[u8]]) -> Option<bool> {
-        Some(true)
+    fn may_run(&mut self, _: &[&[u8]]) -> Result<bool, InvalidRequest> {
+        Ok(true)
     }
 
     fn should_stop(&mut self) -> Option<Stop> {

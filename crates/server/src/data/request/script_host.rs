@@ -10,7 +10,7 @@ use quorate_acl::Context;
 use quorate_commands::{Args, CommandError, Flags, Origin, Readers, Split, add_inverses};
 use quorate_keyspace::{Exclusive, KeyView, Scope, Slot, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
-use quorate_scripting::{Host, LogLevel, Replicate, Stop};
+use quorate_scripting::{Host, InvalidRequest, LogLevel, Replicate, Stop};
 use quorate_stdx::{Mono, Now};
 
 use crate::data::clients::client::{self, Client};
@@ -580,11 +580,14 @@ impl Host for ScriptHost<'_, '_> {
         };
     }
 
-    fn may_run(&mut self, argv: &[&[u8]]) -> Option<bool> {
+    fn may_run(&mut self, argv: &[&[u8]]) -> Result<bool, InvalidRequest> {
         let args = Args::new(argv);
-        let command = resolve(args).ok()?;
+        let command = resolve(args).map_err(|error| match error {
+            CommandError::Arity(_) => InvalidRequest::WrongArity,
+            _ => InvalidRequest::UnknownCommand,
+        })?;
         let user = self.session.user.as_deref();
-        Some(user.is_none_or(|user| guard::check(user, command, args).is_ok()))
+        Ok(user.is_none_or(|user| guard::check(user, command, args).is_ok()))
     }
 
     fn should_stop(&mut self) -> Option<Stop> {

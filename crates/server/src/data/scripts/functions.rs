@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quorate_config::Config;
 use quorate_resp::Protocol;
 use quorate_scripting::{
-    Function, Functions, Host, Library, LibraryError, LogLevel, Options, Replicate, ScriptId, Stop,
+    Function, Functions, Host, InvalidRequest, Library, LibraryError, LogLevel, Options, Replicate, ScriptId, Stop,
 };
 use rpds::RedBlackTreeMapSync;
 use smallvec::SmallVec;
@@ -200,8 +200,8 @@ impl Host for LoadDeadline {
 
     fn set_replication(&mut self, _: Replicate) {}
 
-    fn may_run(&mut self, _: &[&[u8]]) -> Option<bool> {
-        None
+    fn may_run(&mut self, _: &[&[u8]]) -> Result<bool, InvalidRequest> {
+        Err(InvalidRequest::UnknownCommand)
     }
 
     fn should_stop(&mut self) -> Option<Stop> {

@@ -25,8 +25,8 @@ pub(crate) const DIFFERENCES: &[(&str, &str)] = &[
     ("return {double=0/0}", "nan"),
     ("return {double=1e300}", "1e+300"),
     ("return {double=2^60}", "1152921504606846976"),
-    // Redis 8 refuses a wrong number of arguments too, in other words.
-    (r#"return redis.acl_check_cmd("get")"#, "Invalid command passed to redis.acl_check_cmd()"),
+    // Redis 8 refuses a wrong number of arguments in these words.
+    (r#"return redis.acl_check_cmd("get")"#, "-ERR Wrong number of args for redis.acl_check_cmd()"),
     // Luau does not know the name of what is nil.
     ("redis.foo()", CALLS_NIL),
     ("local t=nil return t.x", INDEXES_NIL),
