@@ -80,6 +80,9 @@ impl Site {
 
     /// Notes the writes in the files that servers have set aside, replays the snapshots, and removes all files.
     pub(super) fn clear_set_aside(&mut self, step: Step) -> Done {
+        // protocols/restarts.md: without Sentinels or a cluster, an emptied primary takes writes at once, and its replicas follow.
+        let has_no_failover = self.model.topology.discovery() == Discovery::Configured;
+        let needs_files = step.action == Action::Outage || step.accident == Some(Action::LoseData) && has_no_failover;
         for host in self.deployment.servers() {
             let entries =
                 std::fs::read_dir(self.deployment.data(host).join("set-aside")).into_iter().flatten().flatten();
@@ -93,10 +96,10 @@ impl Site {
                     let text = format!("host {host} has set a snapshot aside after kill -9");
                     self.violations.push(Violation { oracle: Oracle::Copies, text });
                 }
-                if step.action == Action::Outage {
+                if needs_files {
                     self.set_aside.extend(numbers_in(&self.builds.server, &path, is_snapshot)?);
                 }
-                if step.action == Action::Outage && is_snapshot {
+                if needs_files && is_snapshot {
                     let primary = self.primary_of(host)?;
                     self.tool(&format!("set-aside replay {} {}", path.display(), self.deployment.endpoint(primary)))?;
                 }

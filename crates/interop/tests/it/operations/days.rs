@@ -39,6 +39,7 @@ tests! {
         ends_well("replication everysec,tls,names,ipv6,functions,scripts change-certificate:0,kill:0");
     files_that_an_operator_has_just_copied_survive_a_power_failure =>
         ends_well("replication always old-directory:63,power-loss");
+    replicas_set_aside_what_an_emptied_primary_lacks => ends_well("replication always kill-all:1+lose-data");
     a_cluster_gets_a_replica_and_loses_a_primary =>
         ends_well("cluster rdb,types,blocking-pops,subscribers add-node:0,kill:8");
     a_store_gets_a_new_password_and_survives_a_host_whenever_status_says_so =>
