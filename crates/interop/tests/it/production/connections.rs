@@ -95,6 +95,16 @@ fn a_subscriber_is_closed_only_if_the_backlog_lacks_its_gap() {
     }
     proxy.signal("-CONT");
     assert_eq!(subscriber.hear(), "closed");
+
+    // After a restart, no backlog has the message.
+    let mut subscriber = proxy.log_in(&shop.password());
+    subscriber.ask("SUBSCRIBE news");
+    proxy.signal("-STOP");
+    shop.start_all(1..=3);
+    shop.client_at(shop.roles()[0], 6379).ask("PUBLISH news missed");
+    shop.restart_all();
+    proxy.signal("-CONT");
+    assert_eq!(subscriber.hear(), "closed");
 }
 
 #[test]
