@@ -18,7 +18,7 @@ pub mod fault;
 mod hardware;
 pub(crate) mod health;
 pub(crate) mod journal;
-mod lan;
+pub(crate) mod lan;
 mod latency;
 mod machines;
 pub mod runs;

@@ -1,13 +1,11 @@
 //! Boots Debian with systemd in a container. Its changes to files end with it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-
+use crate::harness::lan::within_network;
 use crate::{Ran, await_that, crash, peers};
 
 /// A container that runs until it is dropped.
@@ -79,17 +77,8 @@ impl Container {
     }
 
     /// Runs `work` in a thread whose sockets belong to the network of the container.
-    ///
-    /// # Panics
-    /// If `work` does.
     pub fn within(&self, work: impl FnOnce() + Send) {
-        let network = File::open(format!("/proc/{}/ns/net", self.init)).expect("the container runs");
-        let entered = || {
-            move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).expect("root may enter");
-            work();
-        };
-        std::thread::scope(|scope| scope.spawn(entered).join())
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        within_network(&format!("/proc/{}/ns/net", self.init), work);
     }
 }
 

@@ -226,13 +226,18 @@ impl Lan {
 
     /// Runs `work` in a thread on a host. The sockets, threads and processes that it creates belong to that host.
     pub fn within<R: Send>(&self, host: usize, work: impl FnOnce() -> R + Send) -> R {
-        let namespace = File::open(format!("/run/netns/{}", self.names[self.machines[host]])).expect("the host exists");
-        let enter = || {
-            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).expect("we have created it");
-            work()
-        };
-        std::thread::scope(|scope| scope.spawn(enter).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        within_network(&format!("/run/netns/{}", self.names[self.machines[host]]), work)
     }
+}
+
+/// Runs `work` in a thread that has entered the network namespace at `path`.
+pub(crate) fn within_network<R: Send>(path: &str, work: impl FnOnce() -> R + Send) -> R {
+    let namespace = File::open(path).expect("the namespace exists");
+    let enter = || {
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).expect("root may enter");
+        work()
+    };
+    std::thread::scope(|scope| scope.spawn(enter).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 impl Drop for Lan {

@@ -149,7 +149,7 @@ fn strangers_can_neither_read_nor_act() {
     }
 }
 
-/// A cluster of fake nodes, whose first ones are dead. Eighteen or more real nodes would need the machine for themselves.
+/// Fake nodes, of which the first ones are dead. Real ones would need the whole machine.
 struct Played {
     ports: Vec<u16>,
     shard_size: usize,

@@ -72,6 +72,8 @@ fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
 }
 
 tests! {
+    a_cluster_replaces_a_plain_or_durable_primary_whose_disk_hangs =>
+        side_by_side(["no", "yes"], a_cluster_replaces_a_primary_whose_disk_hangs);
     our_sentinels_replace_a_plain_or_durable_primary_whose_disk_hangs =>
         side_by_side(["", "sync-replication yes"], |lines| sentinels_replace_a_primary_whose_disk_hangs(Ours, lines));
     redis_sentinels_replace_a_primary_whose_disk_hangs => sentinels_replace_a_primary_whose_disk_hangs(Redis, "");
@@ -187,11 +189,6 @@ fn a_cluster_replaces_a_primary_whose_disk_hangs(is_durable: &str) {
     disk.delay(Duration::ZERO);
     nodes[0].await_info("master_link_status", "up");
     await_data("it has the write", || nodes[0].ask(&format!("READONLY; STRLEN {KEY}")) == "OK; 5");
-}
-
-#[test]
-fn a_cluster_replaces_a_plain_or_durable_primary_whose_disk_hangs() {
-    side_by_side(["no", "yes"], a_cluster_replaces_a_primary_whose_disk_hangs);
 }
 
 #[test]

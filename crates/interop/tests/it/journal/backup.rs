@@ -90,11 +90,6 @@ fn restore_instants(tools: &Tools, mut disturb: impl FnMut()) {
     println!("{} instants of {} transfers are restored into 5, 2 and 1 shards", instants.len(), transfers.len());
 }
 
-#[test]
-fn any_instant_through_a_failover_and_a_slot_migration_is_restored_into_any_shape() {
-    restore_instants(&Tools::new(), || {});
-}
-
 /// The restore is killed when the target has some keys.
 fn resume_restore(tools: &Tools) {
     let location = &tools.location;
@@ -143,6 +138,8 @@ fn keep_recent(tools: &Tools) {
 }
 
 tests! {
+    any_instant_through_a_failover_and_a_slot_migration_is_restored_into_any_shape =>
+        restore_instants(&Tools::new(), || {});
     a_killed_restore_resumes => resume_restore(&Tools::new());
     retention_keeps_the_oldest_promised_instant => keep_recent(&Tools::new());
 }

@@ -103,11 +103,6 @@ fn play_behind_a_proxy(hosts: usize, names: Vec<String>) {
 }
 
 #[test]
-fn behind_a_proxy_the_examples_notice_no_fault_on_one_shard() {
-    play_behind_a_proxy(3, chosen().unwrap_or_else(|| vec!["spring".to_owned(), "rueidis".to_owned()]));
-}
-
-#[test]
 fn behind_a_proxy_the_examples_notice_no_fault_on_three_shards() {
     let Some(names) = chosen() else { return };
     play_behind_a_proxy(9, names);
@@ -141,6 +136,8 @@ fn outlast_at_a_store(client: &str, port: u16) {
 }
 
 tests! {
+    behind_a_proxy_the_examples_notice_no_fault_on_one_shard =>
+        play_behind_a_proxy(3, chosen().unwrap_or_else(|| vec!["spring".to_owned(), "rueidis".to_owned()]));
     as_sentinel_clients_the_examples_outlast_a_failover_of_a_store => outlast_at_a_store("sentinel", 26379);
     as_cluster_clients_the_examples_outlast_a_failover_of_a_store => outlast_at_a_store("cluster", 6380);
 }
