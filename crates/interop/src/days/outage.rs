@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_stdx::Rng;
 
 use super::dataset::{TAGS, key};
-use super::day::{Action, Step};
+use super::day::{Action, Step, Target};
 use super::oracles::{Oracle, Violation};
 use super::site::{Done, Site};
 use crate::drawing::{one_of, take_one};
@@ -80,9 +80,9 @@ impl Site {
 
     /// Notes the writes in the files that servers have set aside, replays the snapshots, and removes all files.
     pub(super) fn clear_set_aside(&mut self, step: Step) -> Done {
-        // protocols/restarts.md: without Sentinels or a cluster, an emptied primary takes writes at once, and its replicas follow.
-        let has_no_failover = self.model.topology.discovery() == Discovery::Configured;
-        let needs_files = step.action == Action::Outage || step.accident == Some(Action::LoseData) && has_no_failover;
+        // protocols/restarts.md: outside of a cluster, a primary without its directory takes writes at once, and its replicas follow.
+        let empties_primary = step.accident == Some(Action::LoseData) && step.target() == Target::Primary;
+        let needs_files = step.action == Action::Outage || empties_primary && !self.model.topology.is_cluster();
         for host in self.deployment.servers() {
             let entries =
                 std::fs::read_dir(self.deployment.data(host).join("set-aside")).into_iter().flatten().flatten();
@@ -150,7 +150,8 @@ fn numbers_in(program: &Path, file: &Path, is_snapshot: bool) -> Result<BTreeSet
     run(&["replay", &name, &server.address().to_string()]).ok_or_else(failed)?;
     let names = ["left", "right", "written", "session", "queue", "done"];
     let keys = (0..TAGS.len()).flat_map(|tag| names.map(|name| key(tag, name)));
-    Ok(keys.filter_map(|key| server.call(&["SORT", &key, "BY", "nosort"])).flat_map(numbers).collect())
+    let fields = (0..TAGS.len()).filter_map(|tag| server.call(&["HVALS", &key(tag, "fields")]));
+    Ok(keys.filter_map(|key| server.call(&["SORT", &key, "BY", "nosort"])).chain(fields).flat_map(numbers).collect())
 }
 
 #[cfg(test)]
