@@ -126,7 +126,7 @@ impl Upload {
     pub(super) fn upload_all(&mut self, archive: &Archive) -> Result<()> {
         // The time is put back only at the end. So after an error, the next attempt asks the archive what has arrived.
         let listed_at = match self.listed_at.take() {
-            Some(at) if at.elapsed() < REPLAY_WINDOW && self.has_head(archive)? => at,
+            Some(at) if at.elapsed() < REPLAY_WINDOW && self.has_heads(archive)? => at,
             _ => self.find_end(archive)?,
         };
         let started_at = Instant::now();
@@ -148,9 +148,14 @@ impl Upload {
         Ok(())
     }
 
-    /// A location that was emptied or unmounted would still take new objects.
-    fn has_head(&self, archive: &Archive) -> Result<bool> {
-        Ok(self.last_uploaded == 0 || self.heads.get(archive, self.spool.journal)?.is_some())
+    /// A location that was emptied or unmounted would still take new objects. If that happened during an upload, it has the newest
+    /// head, and lacks the first one.
+    fn has_heads(&self, archive: &Archive) -> Result<bool> {
+        if self.last_uploaded == 0 {
+            return Ok(true);
+        }
+        let has_first = archive.get(&path(self.spool.journal, HEAD_OBJECT))?.is_some();
+        Ok(has_first && self.heads.get(archive, self.spool.journal)?.is_some())
     }
 
     fn is_source_closed(&self) -> bool {
@@ -259,6 +264,9 @@ impl Upload {
         // The object comes first, so the head never names one that is missing.
         archive.put(&path(journal, part), &object)?;
         self.heads.put(archive, journal, part.last_batch, format!("{part}\n").as_bytes())?;
+        // `has_heads` relies on the first head being in the same location as the first object.
+        let lacks_first_object = self.last_uploaded == 0 && archive.get(&path(journal, part))?.is_none();
+        ensure!(!lacks_first_object, "{archive} lacks the object that was just uploaded");
         self.last_uploaded = part.last_batch;
         if let Some(period) = part.whole_period {
             self.newest_instant = Some(period.to);

@@ -254,6 +254,10 @@ fn a_backup_overwrites_no_object_and_begins_anew_in_a_location_that_has_vanished
     await_that("the lease is renewed", || tools.files("archive/renewals").iter().all(|new| !renewals.contains(new)));
     assert_eq!(times(), before);
 
+    // An upload that is under way goes on in the new location, which then lacks only the earlier objects.
+    std::fs::remove_file(&tools.files(&journal.to_string_lossy())[0]).unwrap();
+    std::fs::remove_file(&paths[0]).unwrap();
+    write();
     std::fs::rename(tools.path("archive"), tools.path("elsewhere")).unwrap();
     write();
     tools.must("backup restore archive --dry-run");

@@ -30,9 +30,10 @@ impl Tools {
         self.directory.path().join(name)
     }
 
-    /// The files in a directory, by their names. A missing directory has none.
+    /// The complete files in a directory, by their names. A missing directory has none.
     pub(super) fn files(&self, name: &str) -> Vec<PathBuf> {
         let mut files = Vec::from_iter(self.path(name).read_dir().into_iter().flatten().map(|it| it.unwrap().path()));
+        files.retain(|file| !file.to_string_lossy().contains("/.quorate-partial-"));
         files.sort();
         files
     }
