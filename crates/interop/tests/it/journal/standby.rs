@@ -523,27 +523,25 @@ fn forget_link(server: &Server) {
 
 #[test]
 fn a_promotion_fences_a_site_whose_link_has_lost_its_directory() {
-    side_by_side([false, true], promote_after_loss_of_directory);
-}
-
-fn promote_after_loss_of_directory(loses_record: bool) {
-    let mut pair = Pair::of([1, 1], Duration::ZERO);
-    pair.lose_directory(0);
-    if loses_record {
-        forget_link(pair.sites[0].node(0));
-    }
-    pair.sites[0].node(0).order("SET late 1");
-    pair.tools.must(&pair.line("promote --yes", 1));
-    pair.links[0].spawn();
-    pair.await_status(0, "problem", "has all keys");
-    pair.tools.run(&pair.line("promote --yes", 0)).require(1, "To return without a loss");
-    let snapshot = &pair.tools.files("site-0/set-aside")[0];
-    let replay = format!("set-aside replay {} {}", snapshot.display(), pair.sites[1].plain_address(0));
-    pair.tools.run(&replay).require(1, "deleted since");
-    assert!(pair.tools.must(&format!("{replay} --yes")).contains("Applied 1 write"));
-    assert!(pair.sites[0].node(0).ask("SET split 1").starts_with("READONLY"));
-    pair.tools.must(&pair.line("rejoin", 0));
-    assert_eq!(pair.await_source(), 1);
+    side_by_side([false, true], |loses_record| {
+        let mut pair = Pair::of([1, 1], Duration::ZERO);
+        pair.lose_directory(0);
+        if loses_record {
+            forget_link(pair.sites[0].node(0));
+        }
+        pair.sites[0].node(0).order("SET late 1");
+        pair.tools.must(&pair.line("promote --yes", 1));
+        pair.links[0].spawn();
+        pair.await_status(0, "problem", "has all keys");
+        pair.tools.run(&pair.line("promote --yes", 0)).require(1, "To return without a loss");
+        let snapshot = &pair.tools.files("site-0/set-aside")[0];
+        let replay = format!("set-aside replay {} {}", snapshot.display(), pair.sites[1].plain_address(0));
+        pair.tools.run(&replay).require(1, "deleted since");
+        assert!(pair.tools.must(&format!("{replay} --yes")).contains("Applied 1 write"));
+        assert!(pair.sites[0].node(0).ask("SET split 1").starts_with("READONLY"));
+        pair.tools.must(&pair.line("rejoin", 0));
+        assert_eq!(pair.await_source(), 1);
+    });
 }
 
 #[test]

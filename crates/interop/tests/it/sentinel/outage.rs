@@ -2,7 +2,7 @@
 
 use quorate_interop::Make::Ours;
 use quorate_interop::sentinels::NAME;
-use quorate_interop::{Hosts, Server, Talk, await_data, await_that, side_by_side};
+use quorate_interop::{Hosts, Server, Talk, await_data, await_that, side_by_side, tests};
 
 fn has_key(server: &Server) -> bool {
     server.try_ask("GET key") == "old"
@@ -191,9 +191,8 @@ fn assert_one_failover_restores(mut deployment: Hosts) {
     assert_eq!(deployment.sentinels[0].log().matches("+switch-master").count(), 1);
 }
 
-#[test]
-fn a_durable_shard_needs_one_failover_for_its_empty_primary() {
-    assert_one_failover_restores(durable_shard_after_outage(|_| true));
+tests! {
+    a_durable_shard_needs_one_failover_for_its_empty_primary => assert_one_failover_restores(durable_shard_after_outage(|_| true));
 }
 
 /// The three members were the majority that stored the last membership, and one of them has lost it.

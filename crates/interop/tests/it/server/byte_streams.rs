@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Hosts, Make, Server, TIMEOUT, Talk, Wire, await_data, one_of, pause, setting};
+use quorate_interop::{Hosts, Make, Server, TIMEOUT, Talk, Wire, await_data, one_of, pause, setting, tests};
 use quorate_stdx::Rng;
 
 /// `S` stands for the key of a string, `L` for that of a list, and `V` for a value. `;` separates requests.
@@ -178,9 +178,8 @@ fn behaves_like_redis(address: SocketAddr) {
     }
 }
 
-#[test]
-fn the_normal_port_takes_any_stream_as_redis_does() {
-    behaves_like_redis(Server::start(&[]).address());
+tests! {
+    the_normal_port_takes_any_stream_as_redis_does => behaves_like_redis(Server::start(&[]).address());
 }
 
 #[test]
