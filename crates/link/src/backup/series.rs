@@ -10,6 +10,7 @@ use super::listing::{Journal, path};
 
 pub(super) struct Series {
     stem: &'static str,
+    has_plain_name: bool,
     /// The name of the newest value within the journal's directory.
     pub(super) newest: Option<String>,
 }
@@ -21,7 +22,8 @@ pub(super) fn is_of_series(stem: &str, name: &str) -> bool {
 
 impl Series {
     pub(super) fn of(journal: &Journal, stem: &'static str) -> Series {
-        Series { stem, newest: journal.object_names.iter().filter(|name| is_of_series(stem, name)).max().cloned() }
+        let newest = journal.object_names.iter().filter(|name| is_of_series(stem, name)).max().cloned();
+        Series { stem, has_plain_name: journal.has_object(stem), newest }
     }
 
     /// `None` also if a running backup has just replaced the value.
@@ -31,7 +33,7 @@ impl Series {
     }
 
     pub(super) fn put(&mut self, archive: &Archive, journal: u64, batch: u64, value: &[u8]) -> Result<()> {
-        let name = if self.newest.is_some() { format!("{}-{batch:012}", self.stem) } else { self.stem.to_owned() };
+        let name = if self.has_plain_name { format!("{}-{batch:012}", self.stem) } else { self.stem.to_owned() };
         archive.put(&path(journal, &name), value)?;
         if let Some(old) = &self.newest
             && old != self.stem
@@ -40,7 +42,28 @@ impl Series {
             // A value that stays does no harm, and goes with its journal.
             let _ = archive.delete(&path(journal, old));
         }
+        self.has_plain_name = true;
         self.newest = Some(name);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::listing::HEAD_OBJECT;
+
+    #[test]
+    fn a_series_that_has_lost_its_plain_name_gets_it_back() {
+        let directory = tempfile::tempdir().unwrap();
+        let archive = Archive::open(directory.path().to_str().unwrap()).unwrap();
+        archive.put(&path(1, "head-000000000002"), b"old").unwrap();
+        let journal = || Journal::find(&archive, 1).unwrap().unwrap();
+        let mut heads = Series::of(&journal(), HEAD_OBJECT);
+
+        heads.put(&archive, 1, 3, b"new").unwrap();
+        assert_eq!(journal().object_names, ["head"]);
+        heads.put(&archive, 1, 4, b"newer").unwrap();
+        assert_eq!(journal().object_names, ["head", "head-000000000004"]);
     }
 }
