@@ -1,10 +1,11 @@
 //! The deployment of a demonstration: that of `quorate up`, on free ports and in a temporary directory.
 
 use std::cell::RefCell;
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, bail, ensure};
 use quorate_console::{Deployment, Plan, Strategy};
 
 use crate::interrupt::{self, PROBE_PAUSE, STEP_LIMIT};
@@ -19,6 +20,7 @@ pub(crate) struct Local {
     deployment: Rc<RefCell<Deployment>>,
     pub(crate) plan: Plan,
     place: Option<tempfile::TempDir>,
+    _reservation: UdpSocket,
 }
 
 #[derive(Default, clap::Args)]
@@ -54,10 +56,8 @@ pub(crate) fn plan(strategy: Strategy, nodes: u16, setup: &Setup) -> Plan {
 impl Local {
     /// Starts the deployment, and waits until it is healthy.
     pub(crate) fn up(mut plan: Plan, screen: &mut Screen) -> Result<Local> {
-        // Demonstrations that start at the same time begin at different ports. All are below those of outgoing connections.
-        let mut ports = (0..90).map(|step| 1100 + (std::process::id() + step) % 90 * 10).map(|port| port as u16);
-        let wider = |port| Plan { port, nodes: plan.nodes + SPARE, dashboard: None, ..plan.clone() };
-        plan.port = ports.find(|&port| wider(port).require_free_ports().is_ok()).context("found no free ports")?;
+        let (port, reservation) = reserve_ports(&plan)?;
+        plan.port = port;
         let place = tempfile::Builder::new().prefix("quorate-demo-").tempdir()?;
         let mut deployment = Deployment::create(plan.clone(), &place.path().join("nodes"))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -67,7 +67,12 @@ impl Local {
                 error = interrupted() => Err(error),
             }
         });
-        let local = Local { deployment: Rc::new(RefCell::new(deployment)), plan, place: Some(place) };
+        let local = Local {
+            deployment: Rc::new(RefCell::new(deployment)),
+            plan,
+            place: Some(place),
+            _reservation: reservation,
+        };
         if let Some(line) = launched? {
             screen.event(line);
         }
@@ -104,6 +109,21 @@ impl Drop for Local {
     }
 }
 
+/// Finds the first of enough free ports. No other demonstration takes them while the socket lives.
+fn reserve_ports(plan: &Plan) -> Result<(u16, UdpSocket)> {
+    for step in 0..90 {
+        // All are below the ports of outgoing connections.
+        let port = 1100 + ((std::process::id() + step) % 90 * 10) as u16;
+        // The ports are free until the servers listen, and after each kill. No server uses UDP.
+        let Ok(reservation) = UdpSocket::bind(("127.0.0.1", port)) else { continue };
+        let wider = Plan { port, nodes: plan.nodes + SPARE, dashboard: None, ..plan.clone() };
+        if wider.require_free_ports().is_ok() {
+            return Ok((port, reservation));
+        }
+    }
+    bail!("found no free ports")
+}
+
 /// Returns the line about the dashboard, if there is one.
 async fn launch(deployment: &mut Deployment) -> Result<Option<String>> {
     deployment.launch().await?;
@@ -118,5 +138,18 @@ async fn interrupted() -> anyhow::Error {
             Ok(()) => tokio::time::sleep(PROBE_PAUSE).await,
             Err(error) => return error,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_demonstrations_get_different_ports_before_any_server_listens() {
+        let plan = plan(Strategy::Replication, 3, &Setup::default());
+        let (first, _reservation) = reserve_ports(&plan).unwrap();
+        let (second, _) = reserve_ports(&plan).unwrap();
+        assert_ne!(first, second);
     }
 }
