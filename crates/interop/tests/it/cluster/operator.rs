@@ -136,13 +136,13 @@ fn slots_and_functions_move_between_our_node_and_a_real_one_key_by_key() {
     }
 }
 
-/// A Redis node may become a replica before it hears that its last slot has a new owner. It then refuses that message.
+/// Redis may become a replica before it is told its last slot's new owner, and then refuses. 7.0 can lose a returning slot (redis#12564).
 #[test]
 fn real_nodes_can_give_their_last_slots_away_and_go() {
-    let Some(mut nodes) = start_all(&[Redis; 3], &QUICK_GOSSIP) else { return };
+    let Some(mut nodes) = start_all(&[Make::Redis86; 3], &QUICK_GOSSIP) else { return };
     cluster::create(&nodes, 0);
     for _ in 0..8 {
-        nodes.push(cluster::start(Redis, &[]).unwrap());
+        nodes.push(cluster::start(Make::Redis86, &[]).unwrap());
         for line in ["add-node @3 @0 --no-rebalance", "reshard @0 --to @3 --slots 2 --yes", "del-node @0 @3 --yes"] {
             run(&nodes, line).must();
         }
