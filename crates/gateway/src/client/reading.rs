@@ -123,7 +123,8 @@ impl<S: SessionDriver> Client<'_, S> {
         self.go_on_reading(reading);
     }
 
-    fn go_on_reading(&mut self, reading: Box<Reading>) {
+    fn go_on_reading(&mut self, mut reading: Box<Reading>) {
+        reading.drop_needless_replies();
         if reading.shares.iter().any(|share| share.remote.is_some()) {
             self.begin_task(Task::Reading(reading));
             return;
@@ -135,7 +136,7 @@ impl<S: SessionDriver> Client<'_, S> {
         let count = reading.division.joins.len() as u64;
         let output = self.driver.output();
         let start = output.len();
-        let is_answered = !reading.is_disturbed && !reading.has_failed && reading.merge(output).is_some();
+        let is_answered = reading.needs_replies() && reading.merge(output).is_some();
         if is_answered {
             self.driver.input_mut().drain(..reading.input_len);
             self.driver.count(Counter::ForwardedRequests, count);
@@ -151,6 +152,20 @@ impl<S: SessionDriver> Client<'_, S> {
 impl Reading {
     pub(crate) fn share_at(&mut self, remote: u64) -> Option<&mut ReadShare> {
         self.shares.iter_mut().find(|share| share.remote == Some(remote))
+    }
+
+    /// Whether this round can still answer the requests.
+    pub(crate) fn needs_replies(&self) -> bool {
+        !self.is_disturbed && !self.has_failed
+    }
+
+    /// They would keep their room until the slowest owner has ended its share.
+    pub(crate) fn drop_needless_replies(&mut self) {
+        if !self.needs_replies() {
+            for share in &mut self.shares {
+                share.replies = Vec::new();
+            }
+        }
     }
 
     fn merge(&self, out: &mut Vec<u8>) -> Option<()> {

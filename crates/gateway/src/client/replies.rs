@@ -107,7 +107,7 @@ impl<S: SessionDriver> Client<'_, S> {
                     share.reply.extend_from_slice(bytes);
                 }
             }
-            Task::Reading(reading) if reading.is_disturbed => {}
+            Task::Reading(reading) if !reading.needs_replies() => {}
             Task::Reading(reading) => {
                 if let Some(share) = reading.share_at(remote) {
                     share.replies.extend_from_slice(bytes);

@@ -38,9 +38,7 @@ impl ClientSession {
         let awaits_others = reading.shares.iter().any(|share| share.remote.is_some_and(|it| it != offer.stream));
         if awaits_others {
             reading.is_disturbed = true;
-            for share in &mut reading.shares {
-                share.replies = Vec::new();
-            }
+            reading.drop_needless_replies();
         }
     }
 }
