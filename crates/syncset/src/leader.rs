@@ -119,8 +119,8 @@ struct VoterState {
     promise: Option<Promise>,
     stored_number: MembershipNumber,
     heard_at: Mono,
-    /// It refuses to be a member, because it has left the shard.
-    has_left: bool,
+    /// It refuses to be a member: it has left the shard, or has not noticed its new data yet.
+    refuses: bool,
 }
 
 impl Leader {
@@ -357,10 +357,10 @@ impl Leader {
                     voter.promise = Some(new_promise);
                 }
                 voter.stored_number = voter.stored_number.max(*stored);
-                voter.has_left = false;
+                voter.refuses = false;
             }
             // A server that refuses to be a member names neither a membership nor a term.
-            Verdict::Refused { membership: None } if reply.term == 0 => voter.has_left = true,
+            Verdict::Refused { membership: None } if reply.term == 0 => voter.refuses = true,
             _ => {}
         }
     }

@@ -64,12 +64,14 @@ impl Leader {
 
     /// Without a voter that has left, or that an operator has retired.
     fn without_departed_voter(&self, core: &Core) -> Option<Membership> {
-        let mut departed = self.membership.voters.keys().filter(|id| self.has_departed(id));
+        let mut departed = self.membership.voters.keys().filter(|id| self.has_departed(core, id));
         departed.find_map(|id| self.without_voter(core, id))
     }
 
-    fn has_departed(&self, id: &ReplId) -> bool {
-        self.voters.get(id).is_some_and(|voter| voter.has_left) || self.retired_until.contains_key(id)
+    fn has_departed(&self, core: &Core, id: &ReplId) -> bool {
+        let refuses = self.voters.get(id).is_some_and(|voter| voter.refuses);
+        // A replica that has just loaded our data refuses until its next report. The other voters may have no majority without it.
+        (refuses && !core.is_online(*id)) || self.retired_until.contains_key(id)
     }
 
     /// Withdraws the proposal of a new voter that has departed before it accepted. The voters are those of the previous
@@ -77,9 +79,7 @@ impl Leader {
     pub(super) fn without_departed_newcomer(&self, core: &Core) -> Option<Membership> {
         let previous = self.previous_membership.as_ref()?;
         let newcomer = self.membership.voters.keys().find(|id| !previous.voters.contains_key(*id))?;
-        // A replica that has just loaded our data refuses until its next report. The old voters may have no majority without it.
-        let accepts_soon = core.is_online(*newcomer) && !self.retired_until.contains_key(newcomer);
-        if !self.has_departed(newcomer) || accepts_soon {
+        if !self.has_departed(core, newcomer) {
             return None;
         }
         let mut next = self.next_version();
@@ -385,6 +385,19 @@ mod tests {
             std::iter::from_fn(|| core.pop_output()).filter(is_question).count()
         };
         assert_eq!([start, start, start + BEAT].map(&mut question_count), [2, 0, 2]);
+    }
+
+    #[test]
+    fn a_replica_that_refuses_keeps_its_vote_while_it_is_linked() {
+        let now = Mono(1);
+        let (mut leader, mut core) = elect(now, 100, None);
+        let refusal = Reply { by: id('c'), term: 0, verdict: Verdict::Refused { membership: None } };
+        leader.on_replied(&mut core, now, &addr('c'), &refusal);
+        leader.on_report(&mut core, now);
+        assert!(leader.membership.voters.contains_key(&id('c')));
+        core.report.replicas.clear();
+        leader.on_report(&mut core, now);
+        assert!(!leader.membership.voters.contains_key(&id('c')));
     }
 
     #[test]
