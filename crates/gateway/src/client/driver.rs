@@ -161,6 +161,10 @@ pub trait Connection {
     fn write_message(&mut self, message: Push<'_>, protocol: Protocol) {
         message.write(self.output(), protocol);
     }
+    /// Whether the client may keep so many bytes of a reply while it waits for the rest.
+    fn has_room_for_parts(&self, _bytes: usize) -> bool {
+        true
+    }
     fn socket_has_input(&self) -> bool;
     /// Whether the end of the connection has arrived, maybe behind unread input.
     fn socket_has_ended(&self) -> bool;

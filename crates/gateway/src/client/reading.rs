@@ -3,8 +3,8 @@
 //! Each owner gets its share together with a position that its log had before the round began. It answers only if no slot that it has
 //! read was written behind that position. Then all values held together when the round began, so no clock is needed.
 //!
-//! A round that a write has disturbed brings newer positions, and is tried once more. After any other failure the requests take the way
-//! of all others, which handles faults and errors.
+//! A round that a write has disturbed brings newer positions, and is tried once more. So is one whose replies have no room. After any
+//! other failure the requests take the way of all others, which handles faults and errors.
 
 use quorate_resp::{Request, Requests};
 
@@ -94,7 +94,6 @@ impl<S: SessionDriver> Client<'_, S> {
             };
             self.links.outgoing[portion.link].send(remote, &Message::Run(batch));
             share.remote = Some(remote);
-            share.replies.clear();
         }
         self.go_on_reading(reading);
     }
@@ -159,8 +158,22 @@ impl Reading {
         !self.is_disturbed && !self.has_failed
     }
 
-    /// They would keep their room until the slowest owner has ended its share.
-    pub(crate) fn drop_needless_replies(&mut self) {
+    /// The memory of the replies so far, in bytes.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.shares.iter().map(|share| share.replies.capacity()).sum()
+    }
+
+    /// Unless the part of `remote` is the last one, the round keeps no replies, and is repeated.
+    pub(crate) fn on_part_without_room(&mut self, remote: u64) {
+        let awaits_others = self.shares.iter().any(|share| share.remote.is_some_and(|it| it != remote));
+        if awaits_others {
+            self.is_disturbed = true;
+            self.drop_needless_replies();
+        }
+    }
+
+    /// The replies of a failed round would keep their room until the slowest owner has ended its share.
+    fn drop_needless_replies(&mut self) {
         if !self.needs_replies() {
             for share in &mut self.shares {
                 share.replies = Vec::new();

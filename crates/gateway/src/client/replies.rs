@@ -8,7 +8,7 @@ use crate::client::context::Client;
 use crate::client::driver::{SessionDriver, Wait};
 use crate::client::messages::Push;
 use crate::client::session::{PartState, SentBatch, Task};
-use crate::wire::frame::Malformed;
+use crate::wire::frame::{Malformed, PIECE};
 use crate::wire::message::Message;
 
 impl<S: SessionDriver> Client<'_, S> {
@@ -107,9 +107,15 @@ impl<S: SessionDriver> Client<'_, S> {
                     share.reply.extend_from_slice(bytes);
                 }
             }
-            Task::Reading(reading) if !reading.needs_replies() => {}
             Task::Reading(reading) => {
-                if let Some(share) = reading.share_at(remote) {
+                // A longer part was offered first.
+                let is_unasked = bytes.len() <= PIECE;
+                if is_unasked && !self.driver.has_room_for_parts(reading.held_bytes() + bytes.len()) {
+                    reading.on_part_without_room(remote);
+                }
+                if reading.needs_replies()
+                    && let Some(share) = reading.share_at(remote)
+                {
                     share.replies.extend_from_slice(bytes);
                 }
             }

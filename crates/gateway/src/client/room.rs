@@ -32,13 +32,10 @@ impl ClientSession {
         reading.shares.iter().all(|share| share.remote != Some(offer.stream))
     }
 
-    /// The driver takes an offer without room. If that doesn't complete a read, the round keeps no replies, and is repeated.
+    /// The driver takes an offer without room.
     pub fn on_taken_without_room(&mut self, offer: ClientOffer) {
-        let Task::Reading(reading) = &mut self.task else { return };
-        let awaits_others = reading.shares.iter().any(|share| share.remote.is_some_and(|it| it != offer.stream));
-        if awaits_others {
-            reading.is_disturbed = true;
-            reading.drop_needless_replies();
+        if let Task::Reading(reading) = &mut self.task {
+            reading.on_part_without_room(offer.stream);
         }
     }
 }

@@ -148,7 +148,7 @@ impl ClientSession {
     pub fn held_bytes(&self) -> usize {
         match &self.task {
             Task::Scatter(scatter) => scatter.replies.capacity(),
-            Task::Reading(reading) => reading.shares.iter().map(|share| share.replies.capacity()).sum(),
+            Task::Reading(reading) => reading.held_bytes(),
             Task::Sharing(sharing) => sharing.shares.iter().map(|share| share.reply.capacity()).sum(),
             _ => self
                 .changes

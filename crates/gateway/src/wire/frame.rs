@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Most bytes of a message in one frame.
-const PIECE: usize = 64 << 10;
+pub(crate) const PIECE: usize = 64 << 10;
 /// The stream of the link's feed, and of `Message::Forget`.
 pub const FEED_STREAM: u64 = u64::MAX - 1;
 /// The stream of status queries and their answers, which may be large.

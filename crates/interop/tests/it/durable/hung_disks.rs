@@ -42,8 +42,7 @@ fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
     let disks: [SlowDisk; 3] = Default::default();
     let servers = servers(&disks, &format!("{ALWAYS}\n{lines}"));
     // Redis' Sentinels may find the primary down a moment before the replica.
-    let hanging = if make == Ours { 2 } else { 1 };
-    let priority = if make == Ours { 1 } else { 200 };
+    let (hanging, priority) = if make == Ours { (2, 1) } else { (1, 200) };
     servers[1].order(&format!("CONFIG SET replica-priority {priority}"));
     let lines = monitor(NAME, &servers[0], 2000);
     let deployment = Hosts::under((1..=3).map(|number| sentinel(make, number, &lines)).collect(), servers);

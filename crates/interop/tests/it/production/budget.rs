@@ -87,6 +87,7 @@ fn slow_reads(entry: Entry, clients: usize, bytes: usize, form: Form) -> Scene {
 #[test]
 fn long_replies_from_two_shards_stay_within_the_budget() {
     let scenes = vec![
+        Scene { incident: Incident::SilentPrimary, ..slow_reads(Entry::Proxy, 1500, 120_000, Form::Spread) },
         Scene { incident: Incident::SilentPrimary, ..slow_reads(Entry::Proxy, 240, 1_800_000, Form::Spread) },
         slow_reads(Entry::Proxy, 100, 3_000_000, Form::SpreadPipeline),
         slow_reads(Entry::Primary, 100, 3_000_000, Form::Skewed),

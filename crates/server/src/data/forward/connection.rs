@@ -9,11 +9,13 @@ use quorate_resp::Protocol;
 use quorate_stdx::Offset;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use crate::data::clients::claim::{Account, FREE_BYTES, Side};
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, ReplyMode, Session, WatchedKey};
 use crate::data::clients::subscriptions;
 use crate::data::clients::tracking::Tracking;
 use crate::data::clients::transaction::Transaction;
 use crate::data::forward::watching;
+use crate::data::memory::room::Need;
 use crate::data::push::pubsub::Listener;
 use crate::data::push::tracking;
 use crate::data::request::call::Local;
@@ -101,6 +103,13 @@ impl Connection for ClientDriver<'_> {
         } else {
             message.write(&mut self.session.out, protocol);
         }
+    }
+
+    fn has_room_for_parts(&self, bytes: usize) -> bool {
+        let claim = &self.session.claim;
+        let account = Account::of(Side::Replies, bytes);
+        let need = Need { account, bytes: bytes.saturating_sub(claim.holdings[account]) };
+        bytes <= FREE_BYTES || self.data.memory.room.has_room_for_part(claim, need)
     }
 
     fn socket_has_input(&self) -> bool {
