@@ -33,6 +33,8 @@ const TOLERANCE: f64 = 0.02;
 const MORE_ATOMICS: f64 = 0.5;
 /// If more cases than these have grown, it is no accident, and none is counted again.
 const MOST_AGAIN: usize = 8;
+/// A clock starts these, so a slow machine runs them more often for each request: jemalloc's trimming of its cache, and the rates of INFO.
+const TIMED_FUNCTIONS: [&str; 2] = ["tcache_gc_event", "*::Rate>::sample"];
 
 /// Compare the instructions per request of the tests' build with those in the repository
 #[derive(Parser)]
@@ -163,7 +165,7 @@ fn count(launcher: &Launcher, is_chosen: impl Fn(&Case) -> bool) -> Result<Count
     while let Some(directives) = left.first().map(|case| case.directives) {
         let (now, later) = left.into_iter().partition::<Vec<_>, _>(|case| case.directives == directives);
         left = later;
-        let recorder = Recorder::start(launcher, Kind::Quorate, directives, true)?;
+        let recorder = Recorder::start(launcher, Kind::Quorate, directives, true, &TIMED_FUNCTIONS)?;
         for case in now {
             let recording = recorder.record(case).with_context(|| format!("can't count {}", case.name))?;
             let count = Count { instructions: recording.instructions, atomics: recording.atomics.values().sum() };

@@ -33,7 +33,7 @@ pub(super) fn run(options: &ProfileOptions) -> Result<()> {
 }
 
 fn count(launcher: &Launcher, case: &Case, options: &ProfileOptions) -> Result<()> {
-    let recording = Recorder::start(launcher, options.on, case.directives, case.encrypted)?.record(case)?;
+    let recording = Recorder::start(launcher, options.on, case.directives, case.encrypted, &[])?.record(case)?;
     let instructions = recording.instructions;
     let atomics = recording.atomics.values().sum::<f64>();
     println!(

@@ -46,12 +46,24 @@ pub(super) struct Recording {
 
 impl Recorder {
     /// Starts a server with these directives; with `encrypted`, for cases with and without TLS.
-    pub(super) fn start(launcher: &Launcher, kind: Kind, directives: &[&str], encrypted: bool) -> Result<Recorder> {
+    ///
+    /// The functions that match a pattern of `uncounted` are left out, with all that they call.
+    pub(super) fn start(
+        launcher: &Launcher,
+        kind: Kind,
+        directives: &[&str],
+        encrypted: bool,
+        uncounted: &[&str],
+    ) -> Result<Recorder> {
         let program = launcher.program(kind)?.canonicalize()?;
         let scratch = tempfile::Builder::new().prefix("quorate-bench-").tempdir()?;
         let out = format!("--callgrind-out-file={}/dump", scratch.path().display());
+        let toggles = Vec::from_iter(uncounted.iter().map(|pattern| format!("--toggle-collect={pattern}")));
         let mut under = vec!["valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", "--separate-threads=yes"];
         under.extend(atomics::OPTIONS);
+        under.extend(toggles.iter().map(String::as_str));
+        // Each toggle turns this off, so it must follow them.
+        under.push("--collect-atstart=yes");
         under.push(&out);
         let launch = Launch { extra: directives, under: &under, encrypted, ..Launch::of(kind, Affinity::ServerCore) };
         let server = launcher.start(&launch)?;
