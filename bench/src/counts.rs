@@ -33,7 +33,7 @@ const TOLERANCE: f64 = 0.02;
 const MORE_ATOMICS: f64 = 0.5;
 /// If more cases than these have grown, it is no accident, and none is counted again.
 const MOST_AGAIN: usize = 8;
-/// A clock starts these, so a slow machine runs them more often for each request: jemalloc's trimming of its cache, and the rates of INFO.
+/// jemalloc trims its cache, and the server samples the rates of INFO, at fixed intervals. A slow machine would count more of both.
 const TIMED_FUNCTIONS: [&str; 2] = ["tcache_gc_event", "*::Rate>::sample"];
 
 /// Compare the instructions per request of the tests' build with those in the repository

@@ -62,7 +62,7 @@ impl Recorder {
         let mut under = vec!["valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", "--separate-threads=yes"];
         under.extend(atomics::OPTIONS);
         under.extend(toggles.iter().map(String::as_str));
-        // Each toggle turns this off, so it must follow them.
+        // `--toggle-collect` implies `--collect-atstart=no`, so this option must come later.
         under.push("--collect-atstart=yes");
         under.push(&out);
         let launch = Launch { extra: directives, under: &under, encrypted, ..Launch::of(kind, Affinity::ServerCore) };

@@ -161,7 +161,7 @@ pub trait Connection {
     fn write_message(&mut self, message: Push<'_>, protocol: Protocol) {
         message.write(self.output(), protocol);
     }
-    /// Whether the client may keep so many bytes of a reply while it waits for the rest.
+    /// Whether the client may hold the first parts of a read while other shards answer. The argument is their total size, in bytes.
     fn has_room_for_parts(&self, _bytes: usize) -> bool {
         true
     }

@@ -163,7 +163,7 @@ impl Reading {
         self.shares.iter().map(|share| share.replies.capacity()).sum()
     }
 
-    /// Unless the part of `remote` is the last one, the round keeps no replies, and is repeated.
+    /// Drops the replies of a round that still waits for other owners. A last part stays, because it completes the read.
     pub(crate) fn on_part_without_room(&mut self, remote: u64) {
         let awaits_others = self.shares.iter().any(|share| share.remote.is_some_and(|it| it != remote));
         if awaits_others {

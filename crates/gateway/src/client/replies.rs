@@ -108,7 +108,7 @@ impl<S: SessionDriver> Client<'_, S> {
                 }
             }
             Task::Reading(reading) => {
-                // A longer part was offered first.
+                // The owner offers a longer part before it sends it, so the driver has already decided about its room.
                 let is_unasked = bytes.len() <= PIECE;
                 if is_unasked && !self.driver.has_room_for_parts(reading.held_bytes() + bytes.len()) {
                     reading.on_part_without_room(remote);
