@@ -10,7 +10,10 @@ use crate::leader::Leader;
 use crate::planted::Planted;
 use crate::survey::Survey;
 use crate::timers::{LONG_HEARING, LONGEST_CIRCLE, LONGEST_DETOUR};
-use crate::{Addr, Closed, DRIFT, Data, Membership, Output, PROMISE_MAX, Position, ReadLease, Reply, Request, Verdict};
+use crate::{
+    Addr, BEAT, Closed, DRIFT, Data, Membership, MembershipNumber, Output, PROMISE_MAX, Position, ReadLease, Reply,
+    Request, Verdict,
+};
 
 /// The part of this server in a shard of which it gets a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +62,10 @@ impl Part {
 pub(crate) struct Follower {
     leader_data: Option<Data>,
     leader_term: u64,
+    /// When it has last asked the leader for the end of the data.
+    leader_asked_at: Option<Mono>,
+    /// The newest membership in an answer that names this server as its leader. A leader may stop before its own disk has it.
+    led_membership: MembershipNumber,
     /// Since when this server, the last leader, has followed its own replica.
     in_circle_since: Option<Mono>,
     pub(crate) survey: Survey,
@@ -78,15 +85,30 @@ struct Detour {
 impl Follower {
     pub(crate) fn on_replied(&mut self, core: &Core, from: &Addr, reply: &Reply) {
         self.survey.add(from, reply);
-        if let Verdict::Known { membership: Some(membership), data: Some(data) } = &reply.verdict
+        let Verdict::Known { membership: Some(membership), data } = &reply.verdict else { return };
+        if Some(membership.shard) != core.shard() {
+            return;
+        }
+        if membership.leader == core.id() {
+            self.led_membership = self.led_membership.max(membership.number());
+        }
+        if let Some(data) = data
             && membership.leader == reply.by
-            && Some(membership.shard) == core.shard()
             && data.is_complete
             && !data.is_claim()
         {
             self.leader_data = Some(*data);
             self.leader_term = membership.term;
         }
+    }
+
+    fn has_led_last(&self, core: &Core) -> bool {
+        core.is_last_known_leader() || core.membership().is_some_and(|own| own.number() < self.led_membership)
+    }
+
+    /// Whether this server gets no stream of a leader. The last leader may have a link, but it knows no successor.
+    pub(crate) fn lacks_leader(&self, core: &Core) -> bool {
+        !core.report.is_linked || self.has_led_last(core)
     }
 
     /// Our voter has accepted a proposal. A direct link to the leader stays, because the address in the membership may be a
@@ -145,7 +167,7 @@ impl Follower {
     /// follow it. Then no server leads, and Redis' Sentinels find none that they would promote. The same happens if all
     /// servers restart with the roles that they had before a handover.
     fn look_for_circle(&mut self, core: &mut Core, now: Mono) {
-        let is_in_circle = core.is_last_known_leader() && self.follows_own_replica(core);
+        let is_in_circle = self.has_led_last(core) && self.follows_own_replica(core);
         if !is_in_circle {
             self.in_circle_since = None;
             return;
@@ -174,8 +196,7 @@ impl Follower {
             core.leave_shard();
             return;
         }
-        let may_wait_in_vain = core.is_last_known_leader() || !core.report.is_linked || self.may_be_chained;
-        if may_wait_in_vain {
+        if self.lacks_leader(core) || self.may_be_chained {
             self.survey.ask_if_due(core, now);
         } else {
             self.survey.stop();
@@ -199,7 +220,15 @@ impl Follower {
                     core.set_data_complete(true);
                 }
             }
-            _ => send_to_leader(core, |shard| Request::Ask { shard }),
+            _ => self.ask_leader_if_due(core, now),
+        }
+    }
+
+    /// Each question causes a report. Without a pause, two followers that take each other for the leader would ask ever faster.
+    fn ask_leader_if_due(&mut self, core: &mut Core, now: Mono) {
+        if self.leader_asked_at.is_none_or(|at| now.since(at) >= BEAT) {
+            self.leader_asked_at = Some(now);
+            send_to_leader(core, |shard| Request::Ask { shard });
         }
     }
 }
@@ -285,5 +314,29 @@ impl Founder {
         let first = online.find(|replica| self.replica_data.get(&replica.id).is_some_and(has_all_data))?;
         let voters = BTreeMap::from([(first.id, first.addr.clone())]);
         Some(Leader::founded(core, now, voters))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::answers::tests::{addr, id, membership};
+    use crate::{Config, Policy, Saved};
+
+    #[test]
+    fn more_reports_cause_no_more_questions() {
+        let mut saved = Saved { shard: Some(ReplId::NONE), ..Saved::default() };
+        saved.accept(&membership((1, 1), 'a', "ab", "ab"));
+        let config = Config { id: id('b'), addr: addr('b'), policy: Policy::default(), planted: None };
+        let start = Mono(1);
+        let mut core = Core::new(config, saved, 0, start);
+        core.report.at = Some(Position { history: id('1'), end: Offset(7) });
+        let mut follower = Follower::default();
+        let question_count = |now| {
+            follower.on_report(&mut core, now);
+            let outputs = std::iter::from_fn(|| core.pop_output());
+            outputs.filter(|output| matches!(output, Output::Send { request: Request::Ask { .. }, .. })).count()
+        };
+        assert_eq!([start, start + BEAT / 2, start + BEAT].map(question_count), [1, 0, 1]);
     }
 }

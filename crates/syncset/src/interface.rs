@@ -251,7 +251,7 @@ pub enum Output {
     },
     /// This server has led last, and now follows its own replica. Outside of a cluster, it becomes a primary again.
     Resume,
-    /// A primary has yielded to our longer log. A server that no Sentinel and no cluster directs becomes the primary.
+    /// A primary has yielded to our longer or later log. A server that no Sentinel and no cluster directs becomes the primary.
     TakeOver,
     /// Writes would be much quicker with one of the other members as the primary (rule 15).
     HandOver,

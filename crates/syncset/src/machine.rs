@@ -228,8 +228,8 @@ impl SyncSet {
             return;
         }
         let is_asked_to_lead = is_about_our_shard && matches!(request, Request::Resign { term: NO_TERM, .. });
-        let lacks_primary = matches!(self.role, Role::Follower(_)) && !self.core.report.is_linked;
-        if is_asked_to_lead && lacks_primary && self.core.has_complete_data() {
+        let waits_for_leader = matches!(&self.role, Role::Follower(follower) if follower.lacks_leader(&self.core));
+        if is_asked_to_lead && waits_for_leader && self.core.has_complete_data() {
             self.core.push_output(Output::TakeOver);
         }
         let reply = if request.is_question() && self.core.has_left(request.shard()) {

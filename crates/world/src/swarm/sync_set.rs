@@ -6,6 +6,7 @@
 mod cases;
 mod old_disks;
 mod reads;
+mod restarts;
 mod scenarios;
 mod second_copy;
 mod shard;
