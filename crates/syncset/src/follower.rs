@@ -11,8 +11,7 @@ use crate::planted::Planted;
 use crate::survey::Survey;
 use crate::timers::{LONG_HEARING, LONGEST_CIRCLE, LONGEST_DETOUR};
 use crate::{
-    Addr, BEAT, Closed, DRIFT, Data, Membership, MembershipNumber, Output, PROMISE_MAX, Position, ReadLease, Reply,
-    Request, Verdict,
+    Addr, BEAT, Closed, DRIFT, Data, Membership, Output, PROMISE_MAX, Position, ReadLease, Reply, Request, Verdict,
 };
 
 /// The part of this server in a shard of which it gets a proposal.
@@ -64,8 +63,6 @@ pub(crate) struct Follower {
     leader_term: u64,
     /// When it has last asked the leader for the end of the data.
     leader_asked_at: Option<Mono>,
-    /// The newest membership in an answer that names this server as its leader. A leader may stop before its own disk has it.
-    led_membership: MembershipNumber,
     /// Since when this server, the last leader, has followed its own replica.
     in_circle_since: Option<Mono>,
     pub(crate) survey: Survey,
@@ -85,30 +82,15 @@ struct Detour {
 impl Follower {
     pub(crate) fn on_replied(&mut self, core: &Core, from: &Addr, reply: &Reply) {
         self.survey.add(from, reply);
-        let Verdict::Known { membership: Some(membership), data } = &reply.verdict else { return };
-        if Some(membership.shard) != core.shard() {
-            return;
-        }
-        if membership.leader == core.id() {
-            self.led_membership = self.led_membership.max(membership.number());
-        }
-        if let Some(data) = data
+        if let Verdict::Known { membership: Some(membership), data: Some(data) } = &reply.verdict
             && membership.leader == reply.by
+            && Some(membership.shard) == core.shard()
             && data.is_complete
             && !data.is_claim()
         {
             self.leader_data = Some(*data);
             self.leader_term = membership.term;
         }
-    }
-
-    fn has_led_last(&self, core: &Core) -> bool {
-        core.is_last_known_leader() || core.membership().is_some_and(|own| own.number() < self.led_membership)
-    }
-
-    /// Whether this server gets no stream of a leader. The last leader may have a link, but it knows no successor.
-    pub(crate) fn lacks_leader(&self, core: &Core) -> bool {
-        !core.report.is_linked || self.has_led_last(core)
     }
 
     /// Our voter has accepted a proposal. A direct link to the leader stays, because the address in the membership may be a
@@ -167,7 +149,7 @@ impl Follower {
     /// follow it. Then no server leads, and Redis' Sentinels find none that they would promote. The same happens if all
     /// servers restart with the roles that they had before a handover.
     fn look_for_circle(&mut self, core: &mut Core, now: Mono) {
-        let is_in_circle = self.has_led_last(core) && self.follows_own_replica(core);
+        let is_in_circle = self.has_led_after_primary(core) && self.follows_own_replica(core);
         if !is_in_circle {
             self.in_circle_since = None;
             return;
@@ -176,6 +158,15 @@ impl Follower {
         if now.since(since) >= LONGEST_CIRCLE {
             self.in_circle_since = None;
             core.push_output(Output::Resume);
+        }
+    }
+
+    /// Both disks count, because a leader may stop before its own disk, or that of its predecessor, has its membership.
+    fn has_led_after_primary(&self, core: &Core) -> bool {
+        match self.survey.later_leader(core) {
+            Some(leader) if leader == core.id() => true,
+            Some(leader) if Some(leader) == self.survey.primary_id(core) => false,
+            _ => core.is_last_known_leader(),
         }
     }
 
@@ -196,7 +187,8 @@ impl Follower {
             core.leave_shard();
             return;
         }
-        if self.lacks_leader(core) || self.may_be_chained {
+        let may_be_in_circle = !core.has_confirmed_data() && !core.report.replicas.is_empty();
+        if may_lack_leader(core) || self.may_be_chained || may_be_in_circle {
             self.survey.ask_if_due(core, now);
         } else {
             self.survey.stop();
@@ -231,6 +223,11 @@ impl Follower {
             send_to_leader(core, |shard| Request::Ask { shard });
         }
     }
+}
+
+/// Whether a follower may get no stream of a leader. The last leader may have a link, but it knows no successor.
+pub(crate) fn may_lack_leader(core: &Core) -> bool {
+    !core.report.is_linked || core.is_last_known_leader()
 }
 
 /// Takes the answer to a request for a read lease (rule 14).

@@ -4,7 +4,7 @@ use quorate_stdx::{CopyEnd, Lineage, Machine, Mono, Now, ReplId};
 
 use crate::candidate::Candidate;
 use crate::core::{Basis, Core};
-use crate::follower::{Follower, Founder, Part, take_lease};
+use crate::follower::{Follower, Founder, Part, may_lack_leader, take_lease};
 use crate::leader::Leader;
 use crate::membership::is_valid;
 use crate::planted::Planted;
@@ -228,7 +228,7 @@ impl SyncSet {
             return;
         }
         let is_asked_to_lead = is_about_our_shard && matches!(request, Request::Resign { term: NO_TERM, .. });
-        let waits_for_leader = matches!(&self.role, Role::Follower(follower) if follower.lacks_leader(&self.core));
+        let waits_for_leader = matches!(self.role, Role::Follower(_)) && may_lack_leader(&self.core);
         if is_asked_to_lead && waits_for_leader && self.core.has_complete_data() {
             self.core.push_output(Output::TakeOver);
         }

@@ -96,6 +96,12 @@ impl Survey {
         self.answer_of_primary(core).map(|answer| answer.by)
     }
 
+    /// The leader that our primary names, if its membership is newer than ours.
+    pub(crate) fn later_leader(&self, core: &Core) -> Option<ReplId> {
+        let theirs = self.answer_of_primary(core)?.membership.as_ref()?;
+        (theirs.number() > core.membership()?.number()).then_some(theirs.leader)
+    }
+
     /// Judges the answers as a candidate does (rules 4 and 9), so that a cluster promotes no replica in vain.
     pub(crate) fn prospect(&self, core: &Core) -> Prospect {
         let Some(primary) = self.answer_of_primary(core) else { return Prospect::Open };

@@ -147,7 +147,7 @@ fn each_planted_mistake_is_caught() {
 fn a_read_on_several_shards_that_ignores_writes_is_caught() {
     assert_caught_among(
         Bug::Gateway(Planted::ReadIgnoresWrites),
-        15..3000,
+        27..3000,
         "misses half of a transaction",
         |seed, bug| {
             let (verdict, _) = play(seed, 3, bug, false);

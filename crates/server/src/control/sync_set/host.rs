@@ -185,7 +185,7 @@ impl Host for ServerHost<'_> {
                 self.order(Order::Lead);
             }
             Action::TakeOver => {
-                log::warning("The primary has returned with less data than this server, so this server takes over");
+                log::warning("This server has a longer or later log than its primary, so it takes over");
                 self.order(Order::Lead);
             }
             Action::Reconfigure => {

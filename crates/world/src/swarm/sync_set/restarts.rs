@@ -12,8 +12,8 @@ use crate::directory::Settings;
 use crate::env::primary_at;
 use crate::world::{Stop, World};
 
-/// Far below `repl-timeout`, after which the servers would begin again with new links.
-const RECOVERY: u64 = 15 * SECOND;
+/// A candidate that has lacked writes for this time gives up. No recovery may depend on that.
+const RECOVERY: u64 = 10 * SECOND;
 
 fn play(seed: u64, is_traced: bool) -> Outcome {
     let mut world = World::new(Rng::new(seed), 0, None, is_traced);
