@@ -149,7 +149,7 @@ impl Follower {
     /// follow it. Then no server leads, and Redis' Sentinels find none that they would promote. The same happens if all
     /// servers restart with the roles that they had before a handover.
     fn look_for_circle(&mut self, core: &mut Core, now: Mono) {
-        let is_in_circle = self.has_led_after_primary(core) && self.follows_own_replica(core);
+        let is_in_circle = self.may_end_circle(core) && self.follows_own_replica(core);
         if !is_in_circle {
             self.in_circle_since = None;
             return;
@@ -161,11 +161,12 @@ impl Follower {
         }
     }
 
-    /// Both disks count, because a leader may stop before its own disk, or that of its predecessor, has its membership.
-    fn has_led_after_primary(&self, core: &Core) -> bool {
+    /// Whether this server has led last, or its successor has lost data. Both disks count, because a leader may stop before one of
+    /// them has its membership.
+    fn may_end_circle(&self, core: &Core) -> bool {
         match self.survey.later_leader(core) {
             Some(leader) if leader == core.id() => true,
-            Some(leader) if Some(leader) == self.survey.primary_id(core) => false,
+            Some(leader) if Some(leader) == self.survey.complete_primary_id(core) => false,
             _ => core.is_last_known_leader(),
         }
     }
@@ -320,14 +321,36 @@ mod tests {
     use crate::answers::tests::{addr, id, membership};
     use crate::{Config, Policy, Saved};
 
+    /// The server `b`, which has stored a membership of this leader.
+    fn core_with_leader(leader: char, now: Mono) -> Core {
+        let mut saved = Saved { shard: Some(ReplId::NONE), ..Saved::default() };
+        saved.accept(&membership((1, 1), leader, "ab", "ab"));
+        let config = Config { id: id('b'), addr: addr('b'), policy: Policy::default(), planted: None };
+        let mut core = Core::new(config, saved, 0, now);
+        core.report.at = Some(Position { history: id('1'), end: Offset(7) });
+        core.report.primary = Some(addr('a'));
+        core
+    }
+
+    #[test]
+    fn a_former_leader_leaves_a_circle_only_to_a_successor_with_complete_data() {
+        for is_complete in [true, false] {
+            let now = Mono(1);
+            let mut core = core_with_leader('b', now);
+            let mut follower = Follower::default();
+            follower.on_report(&mut core, now);
+            let data = Data { history: id('1'), end: Offset(7).into(), is_complete, provenance: None };
+            let data = if is_complete { data.into_claim() } else { data };
+            let verdict = Verdict::Known { membership: Some(membership((2, 2), 'a', "a", "ab")), data: Some(data) };
+            follower.on_replied(&core, &addr('a'), &Reply { by: id('a'), term: 2, verdict });
+            assert_eq!(follower.may_end_circle(&core), !is_complete);
+        }
+    }
+
     #[test]
     fn more_reports_cause_no_more_questions() {
-        let mut saved = Saved { shard: Some(ReplId::NONE), ..Saved::default() };
-        saved.accept(&membership((1, 1), 'a', "ab", "ab"));
-        let config = Config { id: id('b'), addr: addr('b'), policy: Policy::default(), planted: None };
         let start = Mono(1);
-        let mut core = Core::new(config, saved, 0, start);
-        core.report.at = Some(Position { history: id('1'), end: Offset(7) });
+        let mut core = core_with_leader('a', start);
         let mut follower = Follower::default();
         let question_count = |now| {
             follower.on_report(&mut core, now);

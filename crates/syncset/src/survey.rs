@@ -96,6 +96,12 @@ impl Survey {
         self.answer_of_primary(core).map(|answer| answer.by)
     }
 
+    /// The same, unless that server says that it has lost data.
+    pub(crate) fn complete_primary_id(&self, core: &Core) -> Option<ReplId> {
+        let primary = self.answer_of_primary(core)?;
+        primary.data.is_none_or(|data| data.is_complete).then_some(primary.by)
+    }
+
     /// The leader that our primary names, if its membership is newer than ours.
     pub(crate) fn later_leader(&self, core: &Core) -> Option<ReplId> {
         let theirs = self.answer_of_primary(core)?.membership.as_ref()?;

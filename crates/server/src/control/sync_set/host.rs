@@ -185,7 +185,9 @@ impl Host for ServerHost<'_> {
                 self.order(Order::Lead);
             }
             Action::TakeOver => {
-                log::warning("This server has a longer or later log than its primary, so it takes over");
+                log::warning(
+                    "A primary has yielded to the longer or later log of this server, so this server takes over",
+                );
                 self.order(Order::Lead);
             }
             Action::Reconfigure => {
