@@ -558,15 +558,22 @@ impl Links {
             None => self.add(target, now),
         };
         let link = &self.outgoing[index];
+        if matches!(link.phase, Phase::Down) && now.since(link.phase_since) >= link.retry_delay() {
+            self.open_now(index);
+        }
+        index
+    }
+
+    /// Begins to open a link that is down, even if its next try is not due.
+    pub(crate) fn open_now(&mut self, index: usize) {
+        let link = &self.outgoing[index];
         if matches!(link.phase, Phase::Down)
-            && now.since(link.phase_since) >= link.retry_delay()
             && let Some(address) = self.first_hop(link).cloned()
         {
             self.outgoing[index].phase = Phase::Resolving;
             self.actions.push_back(Action::Dial { link: index, address });
             self.needs_early_sweep = true;
         }
-        index
     }
 
     /// The address to which a link connects. The hosts that answer take turns in carrying a detour.

@@ -416,6 +416,15 @@ impl<S: SessionDriver> Client<'_, S> {
         if self.state().tracking.is_none() && !self.links.is_proxy() {
             targets.retain(|primary| !self.links.find(primary).is_some_and(|link| self.links.offers_feed(link)));
         }
+        // Without a feed, a PUBLISH waits only briefly for this change, and the publisher's thread may have a link already.
+        for primary in &targets {
+            if let Some(link) = self.links.find(primary)
+                && self.links.needs_remote_at(primary)
+                && !self.links.topology.has_failed(primary)
+            {
+                self.links.open_now(link);
+            }
+        }
         targets.extend(self.links.topology.replicas.iter().cloned());
         let mut gather = self.new_gather(GatherKind::Listen, Merge::First, &[]);
         gather.add(targets.into_iter().filter(|target| *target != Target::Own));
