@@ -91,7 +91,8 @@ impl Copy {
 
     /// Whether it is a primary that takes writes, or soon does again.
     pub(crate) fn is_open(&self) -> bool {
-        self.follows.is_none() && matches!(self.refusal, None | Some(Refusal::Lags | Refusal::Paused))
+        self.follows.is_none()
+            && matches!(self.refusal, None | Some(Refusal::AwaitsPromises | Refusal::Lags | Refusal::Paused))
     }
 
     /// Whether it is a primary that waits for other servers of its sync set.

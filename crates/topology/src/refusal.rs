@@ -24,6 +24,8 @@ pub enum Refusal {
     CutOff,
     /// With `sync-replication`, another server may have acknowledged writes that it lacks.
     Incomplete,
+    /// With `sync-replication`, it has the votes, but its predecessor may still answer.
+    AwaitsPromises,
     /// With `sync-replication`, replies wait for a replica that is silent or syncs.
     Lags,
     /// Another server leads, and it has not followed that server yet.
@@ -52,6 +54,7 @@ impl Refusal {
             "needs_replica" => Some(Refusal::NeedsReplica),
             "no_majority" => Some(Refusal::CutOff),
             "incomplete" => Some(Refusal::Incomplete),
+            "awaits_promises" => Some(Refusal::AwaitsPromises),
             "lagging_member" => Some(Refusal::Lags),
             "deposed" => Some(Refusal::Deposed),
             _ => None,
@@ -72,6 +75,7 @@ impl fmt::Display for Refusal {
             Refusal::NeedsReplica => "needs a replica for durable writes",
             Refusal::CutOff => "reaches no majority of the voters for durable writes",
             Refusal::Incomplete => "may lack acknowledged writes that another server has",
+            Refusal::AwaitsPromises => "waits until the lease of the previous primary has ended",
             Refusal::Lags => "waits for a replica, as durable writes require",
             Refusal::Deposed => "has been replaced by another server",
         })
@@ -169,7 +173,7 @@ mod tests {
             ("paused_reason:failover_in_progress", None),
             ("tenure:held", Some(Refusal::Unconfirmed)),
             ("sync_repl_wait_reason:none", None),
-            ("sync_repl_wait_reason:awaits_promises", None),
+            ("sync_repl_wait_reason:awaits_promises", Some(Refusal::AwaitsPromises)),
             ("sync_repl_wait_reason:needs_replica", Some(Refusal::NeedsReplica)),
             ("sync_repl_wait_reason:no_majority", Some(Refusal::CutOff)),
             ("sync_repl_wait_reason:incomplete", Some(Refusal::Incomplete)),
