@@ -97,7 +97,7 @@ pub enum Action {
     Follow(replication::Order),
     /// Give replication [`replication::Order::RecordTerm`].
     RecordTerm(TermRecord),
-    /// Lead again: this server has led last, and follows its own replica.
+    /// Lead again: this server follows its own replica, and has led last or before a successor that has lost data.
     Resume,
     /// Lead in the place of a primary that has returned with a shorter log.
     TakeOver,

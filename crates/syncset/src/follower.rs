@@ -149,8 +149,8 @@ impl Follower {
     /// follow it. Then no server leads, and Redis' Sentinels find none that they would promote. The same happens if all
     /// servers restart with the roles that they had before a handover.
     fn look_for_circle(&mut self, core: &mut Core, now: Mono) {
-        let is_in_circle = self.may_end_circle(core) && self.follows_own_replica(core);
-        if !is_in_circle {
+        let must_end_circle = self.may_end_circle(core) && self.follows_own_replica(core);
+        if !must_end_circle {
             self.in_circle_since = None;
             return;
         }

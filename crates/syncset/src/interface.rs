@@ -249,7 +249,8 @@ pub enum Output {
     Leader {
         at: Addr,
     },
-    /// This server has led last, and now follows its own replica. Outside of a cluster, it becomes a primary again.
+    /// This server follows its own replica, and has led last or before a successor that has lost data. Outside of a cluster, it
+    /// becomes a primary again.
     Resume,
     /// A primary has yielded to our longer or later log. A server that no Sentinel and no cluster directs becomes the primary.
     TakeOver,

@@ -181,7 +181,9 @@ impl Host for ServerHost<'_> {
             Action::Follow(order) => self.order(order),
             Action::RecordTerm(record) => self.order(Order::RecordTerm(record)),
             Action::Resume => {
-                log::warning("This server and its primary follow each other. It has led last, so it leads again");
+                log::warning(
+                    "This server and its primary follow each other. It has the better claim, so it leads again",
+                );
                 self.order(Order::Lead);
             }
             Action::TakeOver => {
