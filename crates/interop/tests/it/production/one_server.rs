@@ -50,7 +50,7 @@ fn no_message_comes_twice_when_the_node_of_its_publisher_dies() {
         shop.start(victim);
         shop.roles();
 
-        shop.client_at(gateway, 6380).ask("PUBLISH news end");
+        assert_eq!(shop.client_at(gateway, 6380).ask("PUBLISH news end"), "2");
         for subscriber in &mut subscribers {
             let mut heard = BTreeSet::new();
             for message in std::iter::repeat_with(|| subscriber.hear()).take_while(|it| !it.ends_with("end]")) {
