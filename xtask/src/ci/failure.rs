@@ -30,6 +30,14 @@ pub(super) fn reason_to_retry(output: &str) -> Option<&str> {
     causes.first().copied().filter(|_| causes.iter().all(|message| is_excusable(message)))
 }
 
+/// The place of the first panic, and the beginning of its message.
+pub(super) fn first_panic(output: &str) -> Option<String> {
+    let (_, rest) = output.split_once("panicked at ")?;
+    // `assert_eq!` has its values in the two lines behind the message.
+    let lines = rest.lines().take(4).take_while(|line| !line.is_empty() && !line.starts_with("note: "));
+    Some(Vec::from_iter(lines.map(|line| format!("{:.300}", line.trim()))).join(" "))
+}
+
 fn is_excusable(message: &str) -> bool {
     let text = message.strip_prefix(UNWRAPPED).unwrap_or(message);
     MARKS.iter().any(|mark| text.starts_with(mark))
@@ -39,6 +47,14 @@ fn is_excusable(message: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_panic_has_its_place_and_the_values_of_its_assertion() {
+        let output =
+            "a log\nthread 'a' panicked at a.rs:1:1:\nassertion failed\n  left: 1\n right: 2\npanicked at b.rs";
+        assert_eq!(first_panic(output).unwrap(), "a.rs:1:1: assertion failed left: 1 right: 2");
+        assert_eq!(first_panic("panicked at a.rs:1:1:\nlate\nnote: run with").unwrap(), "a.rs:1:1: late");
+    }
 
     #[test]
     fn only_the_beginning_of_a_message_excuses_it() {

@@ -123,7 +123,12 @@ fn has_failed(case: &TestCase) -> bool {
 }
 
 fn count(case: &TestCase) -> Tally {
-    if has_failed(case) { Tally::of(&name(case), false) } else { Tally::of_output(&name(case), &printed(case)) }
+    let output = printed(case);
+    if !has_failed(case) {
+        return Tally::of_output(&name(case), &output);
+    }
+    let panic = failure::first_panic(&output).map(|panic| format!("{} at {panic}", name(case)));
+    Tally { panics: Vec::from_iter(panic), ..Tally::of(&name(case), false) }
 }
 
 /// Why a test gets a second try. A test that has hung or aborted gets none.
@@ -277,5 +282,8 @@ mod tests {
             assert_eq!(seen, (1 + usize::from(is_retried), is_retried, fails), "{test}");
         }
         assert_eq!((tally.passed, tally.skipped.len()), (4, 1));
+        let is_named =
+            |line: &String| line.starts_with("planted always_late at planted.rs:") && line.contains("MISSED");
+        assert!(tally.panics.iter().any(is_named), "{:?}", tally.panics);
     }
 }

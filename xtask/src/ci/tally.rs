@@ -21,6 +21,8 @@ pub(crate) struct Tally {
     pub(crate) passed: usize,
     /// The names of the failed tests and checks.
     pub(crate) failed: Vec<String>,
+    /// The first panic of each failed outside test. In its own output, that stands behind the long logs of its servers.
+    pub(crate) panics: Vec<String>,
     /// The name of each skipped test or check, with its reasons.
     pub(crate) skipped: Vec<(String, Vec<String>)>,
     /// A line for each test that got a second try. The result of that try is counted.
@@ -63,6 +65,7 @@ impl Tally {
     pub(crate) fn add(&mut self, other: Tally) {
         self.passed += other.passed;
         self.failed.extend(other.failed);
+        self.panics.extend(other.panics);
         self.skipped.extend(other.skipped);
         self.retried.extend(other.retried);
         self.is_broken |= other.is_broken;
@@ -76,6 +79,9 @@ impl Tally {
         }
         for line in &all.retried {
             println!("RETRIED {line}");
+        }
+        for line in &all.panics {
+            println!("PANIC {line}");
         }
         for line in &all.failed {
             println!("FAILED {line}");
