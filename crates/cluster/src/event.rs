@@ -84,6 +84,8 @@ pub enum Event {
     ManualCanStart,
     #[error("Manual failover timed out.")]
     ManualTimedOut,
+    #[error("Manual failover aborted: replica {0} has failed or restarted.")]
+    ManualSuccessorLost(NodeId),
     #[error("Migrating to orphaned master {to}")]
     Migrating { to: NodeId },
     #[error("Node {node} is forgotten at the request of node {by}")]

@@ -231,7 +231,7 @@ impl Cluster {
             Body::AuthRequest => self.on_auth_request(link, &header),
             Body::AuthAck => self.on_auth_ack(&header),
             Body::Update { config_epoch, node, slots } => self.on_update(Claim { node, config_epoch, slots: &slots }),
-            Body::ManualStart => self.on_manual_start(header.sender),
+            Body::ManualStart => self.on_manual_start(&header),
             Body::Module(data) if let Some(fault) = read_complaint(&data) => {
                 self.on_port_complaint(header.sender, fault)
             }

@@ -10,11 +10,14 @@
 //!
 //! With FORCE, the replica skips the first three steps, because its primary can't answer. With TAKEOVER, it asks for no votes at
 //! all. Both nodes give up after a while, and the primary allows writes again.
+//!
+//! A replica that fails meanwhile may have won its election, and may return. Writes that the primary has acknowledged since would then
+//! be lost, so it waits out its time, as Redis does. With durable writes the sync set prevents that loss, and the primary doesn't wait.
 
 use quorate_stdx::{CopyEnd, Mono};
 
 use crate::NodeId;
-use crate::bus::packet::{Body, Heartbeat};
+use crate::bus::packet::{Body, Header, Heartbeat};
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::failover::election::Election;
@@ -28,6 +31,8 @@ pub(crate) enum Manual {
     /// This primary holds writes back for one of its replicas.
     Yielding {
         to: NodeId,
+        /// The process of that replica which has asked; `None` if it does not tell.
+        run: Option<u32>,
         /// No write runs any more, so this node's offset is final.
         are_writes_paused: bool,
         gives_up_at: Mono,
@@ -116,8 +121,9 @@ impl Cluster {
         self.election = Election::default();
     }
 
-    /// A replica wants to replace this primary.
-    pub(crate) fn on_manual_start(&mut self, replica: NodeId) {
+    /// A replica wants to replace this primary. If writes are paused for an earlier request, they stay so.
+    pub(crate) fn on_manual_start(&mut self, header: &Header) {
+        let replica = header.sender;
         let is_our_replica = self.nodes[replica].primary() == Some(self.me);
         if !is_our_replica {
             return;
@@ -127,10 +133,13 @@ impl Cluster {
             return;
         }
         self.abort_exports("A replica takes over in a manual failover");
-        self.end_manual();
         self.announce(Event::ManualAsked(replica));
-        self.manual =
-            Manual::Yielding { to: replica, are_writes_paused: false, gives_up_at: self.now.mono + MANUAL_PAUSE };
+        self.manual = Manual::Yielding {
+            to: replica,
+            run: header.identity.and_then(|identity| identity.run),
+            are_writes_paused: false,
+            gives_up_at: self.now.mono + MANUAL_PAUSE,
+        };
         self.push(Output::PauseWrites);
     }
 
@@ -157,6 +166,12 @@ impl Cluster {
 
     /// Continues a manual failover, or gives it up.
     pub(crate) fn tend_manual(&mut self) {
+        if self.config.is_durable
+            && let Some(successor) = self.failed_successor()
+        {
+            self.announce(Event::ManualSuccessorLost(successor));
+            self.end_manual();
+        }
         let now = self.now.mono;
         let has_stream_of_paused_primary = self.has_stream_of_paused_primary();
         match &mut self.manual {
@@ -171,6 +186,14 @@ impl Cluster {
             }
             Manual::None | Manual::Yielding { .. } | Manual::Taking { .. } => {}
         }
+    }
+
+    /// The replica for which writes are paused, if it is suspected, forgotten, or has restarted since its request.
+    fn failed_successor(&self) -> Option<NodeId> {
+        let Manual::Yielding { to, run, .. } = self.manual else { return None };
+        let Some(node) = self.nodes.get(to) else { return Some(to) };
+        let has_restarted = node.identity.and_then(|identity| identity.run) != run;
+        (has_restarted || !node.is_fine()).then_some(to)
     }
 
     /// Ends a manual failover, successful or not.
@@ -241,11 +264,43 @@ impl Cluster {
 mod tests {
     use quorate_stdx::Machine as _;
 
-    use crate::fixture::{LINK, NOW, id, primary, replica, started};
+    use crate::fixture::{LINK, NOW, header, id, primary, receive, replica, started};
+    use crate::packet::{Body, Header};
     use crate::{Cluster, Config, Input, NodeFlags, Output, Slots};
 
     fn outputs(machine: &mut Cluster) -> Vec<Output> {
         std::iter::from_fn(|| machine.poll_output()).collect()
+    }
+
+    /// Whether writes are paused after a replica of node 1 has asked for that.
+    fn pauses_for(leader: &mut Cluster, replica: u64) -> bool {
+        let header = Header { flags: NodeFlags::REPLICA, primary: Some(id(1)), ..header(replica) };
+        let outputs = receive(leader, header, Body::ManualStart);
+        let last = outputs.iter().rfind(|output| matches!(output, Output::PauseWrites | Output::ResumeWrites));
+        matches!(last, Some(Output::PauseWrites))
+    }
+
+    #[test]
+    fn a_second_request_leaves_the_writes_paused() {
+        let mut leader = started(Config::default(), vec![primary(1, 1, Slots::all()), replica(2, 1), replica(3, 1)]);
+        for replica in [2, 2, 3] {
+            assert!(pauses_for(&mut leader, replica));
+        }
+    }
+
+    #[test]
+    fn only_durable_writes_go_on_when_the_successor_is_suspected() {
+        for is_durable in [false, true] {
+            let config = Config { is_durable, ..Config::default() };
+            let mut leader = started(config, vec![primary(1, 1, Slots::all()), replica(2, 1), replica(3, 1)]);
+            assert!(pauses_for(&mut leader, 2));
+            leader.suspect(&[id(3)]);
+            leader.tend_manual();
+            assert!(leader.is_handing_over());
+            leader.suspect(&[id(2)]);
+            leader.tend_manual();
+            assert_eq!(leader.is_handing_over(), !is_durable);
+        }
     }
 
     #[test]

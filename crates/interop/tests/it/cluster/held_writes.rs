@@ -23,6 +23,8 @@ fn the_stream_stands_still_and_nothing_is_evicted_while_writes_are_held() {
     assert_eq!(writer.ask(expiring), "OK; 1; [1]");
     replica.order("CLUSTER FAILOVER");
     await_that("writes are held", || !takes_writes(primary));
+    // A second request must not end the pause.
+    replica.order("CLUSTER FAILOVER");
 
     let offset = primary.info("master_repl_offset");
     assert_eq!(writer.ask("WAIT 1 100"), "0");
