@@ -149,7 +149,9 @@ impl Cluster {
             }
             Election::Asking { asked_at, timeout, .. } if now.since(asked_at) > timeout => {
                 let longer_timeout = timeout * 2;
-                if is_election_wanted && longer_timeout <= self.config.election_timeout() {
+                if is_election_wanted && self.must_yield_to_rival() {
+                    self.schedule_election();
+                } else if is_election_wanted && longer_timeout <= self.config.election_timeout() {
                     self.begin_asking(longer_timeout);
                 } else {
                     self.announce(Event::ElectionExpired);
@@ -158,6 +160,13 @@ impl Cluster {
             }
             _ => {}
         }
+    }
+
+    /// Two replicas that have compared old offsets both ask, and may split the votes in each attempt. Their requests have told the
+    /// final offsets. Only with quick failovers can a voter change sides by the next attempt.
+    fn must_yield_to_rival(&self) -> bool {
+        let has_better_rival = self.myself().primary().is_some_and(|primary| self.rank(primary) > 0);
+        self.config.is_quick() && has_better_rival && !self.is_taking_over_manually()
     }
 
     fn is_election_wanted(&self) -> bool {
