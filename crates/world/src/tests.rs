@@ -94,6 +94,11 @@ mod passing {
     }
 
     #[test]
+    fn writes_go_on_when_the_successor_fails_in_a_handover() {
+        assert_all_pass(seeds(8), |seed, is_traced| year::play(seed, &Plan::broken_handover(seed), None, is_traced));
+    }
+
+    #[test]
     fn a_primary_that_is_cut_off_from_only_its_replicas_is_replaced() {
         assert_all_pass(seeds(2), |seed, is_traced| year::play(seed, &Plan::cut_primary(seed), None, is_traced));
     }
@@ -115,6 +120,7 @@ mod passing {
             assert_eq!(verdict, Ok(()), "{story}");
         };
         passes(Plan::profile, 7_000_244, "a deaf primary extends its log during the election");
+        passes(Plan::broken_handover, 407, "two replicas split the votes in each attempt");
         passes(Plan::profile, 7_000_961, "a candidate stands with an outdated membership");
         passes(Plan::hosts, 7_000_883, "the cause of a resignation passes");
         passes(Plan::cut_primary, 7_000_040, "witnesses keep a separated primary open");

@@ -57,6 +57,8 @@ pub(crate) enum Incident {
     Outage,
     /// A primary loses power, freezes, or is cut off in one direction or both. See `quick.rs` for this and the rest.
     Silence,
+    /// A replica fails after its primary has paused writes for it, and returns later.
+    BreakHandover,
     /// The primary of a shard stands still several times.
     Stutter,
     /// Each primary is cut off until it is replaced, and returns at once.
@@ -134,6 +136,10 @@ impl Plan {
 
     pub(crate) fn silence_in_turn(seed: u64) -> Plan {
         Plan { incidents: vec![SilenceInTurn], ..Plan::profile(seed) }
+    }
+
+    pub(crate) fn broken_handover(seed: u64) -> Plan {
+        Plan { incidents: vec![BreakHandover], ..Plan::profile(seed) }
     }
 
     /// Partial and shared faults of a store or a cache, which also grows and shrinks.
@@ -365,7 +371,7 @@ impl Year {
             PromoteMovedReplica => return self.promote_moved_replica(),
             OldDisk => return self.return_with_old_disk(any),
             HandOver | DeleteReplica => return self.maintain(incident, free),
-            Silence | SilenceInTurn | Stutter | FreezeAll | FlapReplicas | FlapAll => {
+            Silence | SilenceInTurn | BreakHandover | Stutter | FreezeAll | FlapReplicas | FlapAll => {
                 return self.suffer_quickly(incident);
             }
             Grow | Shrink | LoseSeeds => {}

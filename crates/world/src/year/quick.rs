@@ -1,6 +1,6 @@
 //! The incidents for `cluster-quick-failover`: a primary that falls silent must be replaced at once, and no other one ever.
 
-use quorate_cluster::Slots;
+use quorate_cluster::{Order, Slots};
 use quorate_sim::{MS, Paths, SECOND};
 
 use super::{Incident, Year};
@@ -11,6 +11,10 @@ use crate::world::Stop;
 const PAUSE_MAX: u64 = 800 * MS;
 /// The same after any history.
 const REPEATED_PAUSE_MAX: u64 = 1500 * MS;
+/// The longest pause that handover.md allows.
+const HANDOVER_PAUSE_MAX: u64 = 10 * SECOND;
+/// A measurement gives up after this time.
+const MEASURED_PAUSE_MAX: u64 = 2 * HANDOVER_PAUSE_MAX;
 /// After this time, the nodes have forgotten earlier slow answers and needless failovers.
 const CALM: u64 = 240 * SECOND;
 
@@ -23,6 +27,7 @@ impl Year {
         match incident {
             Incident::Silence => return self.silence(primary),
             Incident::SilenceInTurn => return self.silence_in_turn(),
+            Incident::BreakHandover => return self.break_handover(primary, replica),
             Incident::Stutter => return self.stutter(replica),
             Incident::FlapAll => return self.flap(),
             Incident::FlapReplicas => {
@@ -92,6 +97,55 @@ impl Year {
         Ok(())
     }
 
+    fn break_handover(&mut self, primary: usize, successor: usize) -> Result<(), String> {
+        let slots = self.slots_at(primary);
+        let node_timeout = self.settings.cluster.as_ref().expect("each member is a node").node_timeout;
+        let node_timeout = node_timeout.as_micros() as u64;
+        self.world.pass_some(SECOND)?;
+        self.order(successor, Order::Failover);
+        let ordered_at = self.world.env.now;
+        while !self.server(primary).state().hands_over {
+            if self.world.env.now - ordered_at > SECOND {
+                return Err("the primary does not pause its writes".to_owned());
+            }
+            self.world.pass(MS / 10)?;
+        }
+        self.world.pass_some(20 * MS)?;
+        let way = self.world.draw(4);
+        match way {
+            0 => self.world.stop(successor, Stop::Kill),
+            1 => self.world.stop(successor, Stop::Power),
+            2 => self.world.freeze(successor, node_timeout + SECOND),
+            _ => self.world.isolate(&[successor]),
+        }
+        // Only the end of a process is known at once.
+        let detection = if way == 0 { 0 } else { node_timeout };
+        self.world.pass(detection)?;
+        let pause = self.measure_pause(successor, &slots)?;
+        // If it has taken over, its failure needs a second failover.
+        if pause > REPEATED_PAUSE_MAX {
+            return Err(format!(
+                "writes stop for {} ms after the fault {way} of the successor",
+                (detection + pause) / MS
+            ));
+        }
+        self.world.pass_some(SECOND)?;
+        self.world.heal();
+        self.world.start(successor);
+        // The successor may have won its election, and lack the writes since. Then another node has to replace it.
+        for _ in 0..20 {
+            self.world.pass(100 * MS)?;
+            let pause = self.measure_pause(successor, &slots)?;
+            if pause > HANDOVER_PAUSE_MAX {
+                return Err(format!(
+                    "writes stop for {} ms when the successor returns from the fault {way}",
+                    pause / MS
+                ));
+            }
+        }
+        Ok(())
+    }
+
     fn slots_at(&self, primary: usize) -> Slots {
         let machine = self.machine(primary);
         machine.views().into_iter().find(|view| view.id == machine.id()).map_or(Slots::none(), |view| view.slots)
@@ -103,7 +157,7 @@ impl Year {
         let first = self.world.env.ledger.attempts;
         let has_written =
             |year: &Year| year.world.env.ledger.acknowledged.iter().any(|key| key > first && slots.has(slot_of(key)));
-        while !has_written(self) && self.world.env.now - struck < 5 * PAUSE_MAX {
+        while !has_written(self) && self.world.env.now - struck < MEASURED_PAUSE_MAX {
             // The old primary would take most keys of its slots away from the new one.
             for bystanders in [vec![], vec![primary], vec![primary]] {
                 self.world.bystanders = bystanders;
