@@ -72,6 +72,10 @@ impl Host for ServerHost<'_> {
         };
         let view = server.control.view(server);
         let replica_of = |link: &Arc<Link>| {
+            // Listed as offline, it would seem to need a snapshot, and leave the sync set at once. But it may just have been promoted.
+            if link.is_broken() {
+                return None;
+            }
             let peer = view.replicas.iter().find(|peer| peer.id.0 == link.client.0)?;
             let is_heard = has_read(link);
             if !is_heard && link.has_unread() {
@@ -80,7 +84,7 @@ impl Host for ServerHost<'_> {
             Some(Replica {
                 id: link.member?,
                 addr: peer.addr.clone(),
-                is_online: link.is_online() && !link.is_broken(),
+                is_online: link.is_online(),
                 acked: link.confirmed_offset(server.disk.holds_replies_back()),
                 is_heard,
                 has_full_disk: link.has_full_disk(),
