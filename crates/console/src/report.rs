@@ -238,15 +238,19 @@ mod tests {
 
     #[test]
     fn the_verdict_tells_of_long_waits() {
-        let said = |micros: u64| {
-            let info = quorate_resp::Reply::Bulk(format!("role:master\nsync_repl_recent_wait_usec:{micros}").into());
+        let said = |field: &str| {
+            let info = quorate_resp::Reply::Bulk(format!("role:master\n{field}").into());
             let facts = Facts::ask(|questions| Some(vec![info.clone(); questions.len()])).map(|(_, facts)| facts);
             let address = Address::parse("a:1").unwrap();
             let mut topology = Topology::default();
             topology.nodes.insert(address.clone(), Node { address, state: State::Up, facts, is_seed: true });
             conclusion(&topology, &topology.health())
         };
-        assert_eq!(said(2000), "healthy: 1 node, nothing is wrong");
-        assert_eq!(said(952_600), "healthy: 1 node. Writes are slow; quorate doctor looks for the cause");
+        assert_eq!(said("sync_repl_recent_wait_usec:2000"), "healthy: 1 node, nothing is wrong");
+        assert_eq!(
+            said("sync_repl_recent_wait_usec:952600"),
+            "healthy: 1 node. Writes are slow; quorate doctor looks for the cause"
+        );
+        assert_eq!(said("paused_reason:failover_in_progress"), "healthy: 1 node. Writes wait for a handover");
     }
 }

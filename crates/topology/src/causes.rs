@@ -225,6 +225,8 @@ impl Topology {
             Some("Writes fail or wait")
         } else if !is_known || self.read_only().is_some() {
             None
+        } else if any(|facts| facts.is_handing_over) {
+            Some("Writes wait for a handover")
         } else if self.live().any(|(_, facts)| self.fails_its_clients(facts)) {
             Some("Not every host serves applications")
         } else if self.has_lost_all_sentinels() {

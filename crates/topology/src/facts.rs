@@ -180,6 +180,8 @@ pub struct Facts {
     pub turns_clients_away: bool,
     /// A primary of a cluster lets writes wait, because it may be cut off.
     pub holds_writes: bool,
+    /// It pauses writes until a replica has taken over.
+    pub is_handing_over: bool,
     /// The limit at which a primary rejects writes.
     pub limit: Option<Limit>,
     /// Why its sync set holds writes back, or would after one more failure. It is among the complaints, too.
@@ -255,6 +257,7 @@ impl Facts {
                 || info.get("plain_obstacle").is_some()
                 || certificate_lasts(&info) == Some(0),
             holds_writes: info.flag("unreplicated_writes_held"),
+            is_handing_over: info.says("paused_reason", "failover_in_progress"),
             limit: Limit::of(&info),
             sync_obstacle: info.get("sync_repl_obstacle").map(str::to_owned),
             copy: Copy::read(&info),
