@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `lan.rs`, `latency.rs` | connect the hosts, and cut, spoil or delay their cables |
 //! | `machines.rs`, `hardware.rs`, `disk.rs` | give each host a clock that can jump, and a disk that can hang or lose power |
-//! | `deployment.rs`, `health.rs` | configure the servers and Sentinels of a topology, and tell whether they work together |
+//! | `deployment.rs` | configures the servers and Sentinels of a topology |
 //! | `fault.rs` | causes and undoes all that can happen to them |
 //! | `journal.rs` | records all that as shell commands |
 //! | `runs.rs` | plays many runs, and reports on them |
@@ -16,7 +16,6 @@ pub(crate) mod deployment;
 mod disk;
 pub mod fault;
 mod hardware;
-pub(crate) mod health;
 pub(crate) mod journal;
 pub(crate) mod lan;
 mod latency;

@@ -15,23 +15,28 @@
 mod agreement;
 pub mod cluster;
 mod joining;
+mod questions;
 pub mod sentinels;
 mod store;
 mod trial;
 
-use std::net::{SocketAddr, UdpSocket};
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_client::Client;
 
+pub(crate) use self::agreement::Shards;
 use self::cluster::Router;
 pub use self::store::is_healthy;
+use crate::harness::deployment::{Program, Role};
 use crate::harness::fault::Fault;
 use crate::harness::{Lan, Machines};
+use crate::router::{Directory, Discovery};
 use crate::signal::signal_all;
-use crate::{Crew, Server, TIMEOUT, await_that, binary, free_port};
+use crate::{Crew, Server, Shared, TIMEOUT, await_that, binary, free_port};
 
 /// It derefs to its servers.
 ///
@@ -45,6 +50,10 @@ pub struct Hosts {
     /// By the number of their host. A killed one keeps its place, its address and its directory.
     pub servers: Vec<Server>,
     pub sentinels: Vec<Server>,
+    /// The hosts with machines that should have a process, although a fault may have ended it.
+    pub(crate) nodes: BTreeMap<usize, (Role, Program)>,
+    /// How clients find the hosts, and log in.
+    pub(crate) directory: Shared<Directory>,
     /// The client ports of [`Hosts::replicated`] and [`Hosts::cluster`].
     pub plain_ports: Vec<u16>,
     /// The first three numbers of the addresses in a store.
@@ -96,7 +105,11 @@ impl Hosts {
     /// Takes over running servers.
     pub fn of(servers: Vec<Server>) -> Hosts {
         let (network, _reservation) = reserve_network();
+        let mut directory = Directory::new(Discovery::Pinned, Vec::new());
+        directory.names.insert("localhost".to_owned(), Ipv4Addr::LOCALHOST.into());
         Hosts {
+            nodes: BTreeMap::new(),
+            directory: directory.into(),
             damage: Vec::new(),
             throttle: Crew::default(),
             servers,
@@ -235,8 +248,8 @@ impl Hosts {
 
     pub fn leads(&self, host: usize) -> bool {
         match self.origin {
-            Origin::Store => self.role(host).starts_with("master"),
-            _ => self.node(host).is_primary(),
+            Origin::Store => self.reply_to_role(host).starts_with("master"),
+            _ => self.info(host, "INFO replication").get("role") == Some("master"),
         }
     }
 

@@ -282,7 +282,7 @@ impl Site {
             self.await_persistence(host)?;
             self.shell(&["rm", "-rf", &copy])?;
             // A server may replace a file meanwhile. Such a copy is what an operator has, too.
-            let _ = self.shell(&["cp", "-a", &self.deployment.data(host).to_string_lossy(), &copy]);
+            let _ = self.shell(&["cp", "-a", &self.deployment[host].directory().to_string_lossy(), &copy]);
             self.old_directories.insert(host, copy);
         }
         Ok(())
@@ -291,7 +291,7 @@ impl Site {
     pub(super) fn put_old_directory_back(&mut self, host: usize) -> Done {
         let copy = self.old_directories.get(&host).ok_or_else(|| format!("host {host} has no old directory"))?;
         self.deployment.remove_files(host, |_| true);
-        self.shell(&["cp", "-a", &format!("{copy}/."), &self.deployment.data(host).to_string_lossy()])?;
+        self.shell(&["cp", "-a", &format!("{copy}/."), &self.deployment[host].directory().to_string_lossy()])?;
         // durable.md: never restore an old sync-set.conf.
         self.deployment.remove_files(host, |name| name == "sync-set.conf");
         Ok(())

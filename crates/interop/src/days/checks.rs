@@ -13,8 +13,8 @@ use super::oracles::{self, Copy, Oracle, Truth, Usage, Violation};
 use super::site::{Done, NODE_TIMEOUT, Site};
 use crate::field;
 use crate::harness::deployment::{Role, Topology};
-use crate::harness::health::Shards;
 use crate::harness::journal::quoted;
+use crate::hosts::Shards;
 use crate::router::{Router, words};
 use crate::sentinels::NAME;
 use crate::writers::ledger::{Notice, Write, first_error, numbers};
@@ -47,8 +47,8 @@ impl Site {
     /// Checks all that a deployment needs to survive the next step.
     fn check_whole(&self) -> Result<Shards, String> {
         let deployment = &self.deployment;
-        let shards = deployment.check_shards()?;
-        deployment.check_sentinels()?;
+        let shards = deployment.check_agreement()?;
+        deployment.check_sync_sets()?;
         // A closed primary still lists the members that it had.
         let is_closed = |host: &usize| {
             deployment.info(*host, "INFO replication").get("sync_repl_wait_reason").is_some_and(|it| it != "none")

@@ -11,9 +11,10 @@ impl Site {
     pub(super) fn provide(&mut self, role: Role, primary: usize) -> Done<usize> {
         let free = (0..self.deployment.client_host()).find(|host| !self.deployment.nodes.contains_key(host));
         let host = free.ok_or_else(|| "the day has no spare host".to_owned())?;
-        self.deployment.nodes.insert(host, (role, self.program(host, role)?));
+        let program = self.program(host, role)?;
+        self.deployment.nodes.insert(host, (role, program));
         // A new machine does not inherit the address of the one that has left this host.
-        if self.deployment.data(host).exists() {
+        if self.deployment[host].directory().exists() {
             self.deployment.remove_files(host, |_| true);
             if self.model.topology != Topology::StorePairs {
                 self.deployment.renumber(host)?;

@@ -85,7 +85,7 @@ impl Site {
         let needs_files = step.action == Action::Outage || empties_primary && !self.model.topology.is_cluster();
         for host in self.deployment.servers() {
             let entries =
-                std::fs::read_dir(self.deployment.data(host).join("set-aside")).into_iter().flatten().flatten();
+                std::fs::read_dir(self.deployment[host].directory().join("set-aside")).into_iter().flatten().flatten();
             for entry in entries {
                 if entry.file_name().as_encoded_bytes().starts_with(b"temp-") {
                     continue;

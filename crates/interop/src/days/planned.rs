@@ -7,8 +7,8 @@ use super::directives::{SENTINEL_PASSWORD, offsite_users, persistence};
 use super::site::{Done, Site};
 use crate::harness::Topology;
 use crate::harness::deployment::{Program, Role};
-use crate::harness::health::Shards;
 use crate::harness::journal::quoted;
+use crate::hosts::Shards;
 use crate::router::{Discovery, words};
 use crate::sentinels::NAME;
 

@@ -21,7 +21,7 @@ impl Site {
 
     fn restore_primary(&mut self, backup: &str) -> Done {
         let (primary, replicas) = self.heal()?.pop_first().unwrap_or_default();
-        let snapshot = self.deployment.data(primary).join("dump.rdb").display().to_string();
+        let snapshot = self.deployment[primary].directory().join("dump.rdb").display().to_string();
         let copy = format!("{backup}/dump.rdb");
         self.await_persistence(primary)?;
         self.order(primary, "BGSAVE")?;
@@ -69,7 +69,7 @@ impl Site {
         for (index, file) in files.iter().enumerate() {
             let host = self.provide(Role::Separate, 0)?;
             // The names of the snapshots contain node IDs, which differ in each run.
-            let snapshot = self.deployment.data(host).join("dump.rdb");
+            let snapshot = self.deployment[host].directory().join("dump.rdb");
             self.note(format!("cp \"$(ls {backup}/*.rdb | sed -n {}p)\" {}", index + 1, snapshot.display()));
             fs::copy(file, snapshot).map_err(|error| error.to_string())?;
             // The tool needs a client port of the source. MIGRATE uses TLS only with `tls-cluster`.

@@ -99,7 +99,7 @@ fn start(trial: &Trial) -> Result<Deployment, String> {
     let delay = Duration::from_millis(trial.round_trip) / 2;
     let deployment = Deployment::start(Layout { is_durable: true, lines, delay, ..layout })?;
     let has_voters = |host| deployment.sync_set(host) == Some((3, if trial.has_three_shards { 5 } else { 3 }));
-    let is_ready = || deployment.check_shards().is_ok() && deployment.primaries().into_iter().all(has_voters);
+    let is_ready = || deployment.check_sync_sets().is_ok() && deployment.primaries().into_iter().all(has_voters);
     await_that("each shard has its members and voters", is_ready);
     Ok(deployment)
 }
@@ -195,7 +195,8 @@ impl Trial {
         clients.await_more(10);
         clients.finish();
         deployment.mend_noticed();
-        await_that("the deployment has recovered", || deployment.check_shards().is_ok());
+        deployment.await_agreement();
+        await_that("the sync sets are whole", || deployment.check_sync_sets().is_ok());
         Ok(Pause {
             failure,
             longest: clients.longest_wait(since),

@@ -144,7 +144,7 @@ fn renew_sentinels(deployment: &mut Deployment) {
         deployment.say(*host, &format!("SENTINEL CKQUORUM {NAME}")).is_ok_and(|told| told.starts_with("OK 3 usable"))
     };
     await_that("the new Sentinels guard the primary", || {
-        sentinels.iter().all(can_vote) && deployment.check_sentinels().is_ok() && deployment.is_confirmed(0)
+        sentinels.iter().all(can_vote) && deployment.check_agreement().is_ok() && deployment.is_confirmed(0)
     });
     let time = begun.elapsed();
     assert!(time <= SENTINELS_START_MAX, "new Sentinels need {time:?} to guard the primary");

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
@@ -13,14 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use quorate_client::{Client, Reply};
 
 use super::Lan;
 use super::journal::quoted;
 use crate::cluster::{assemble, shares};
-use crate::router::{Directory, Discovery, Limits, text};
+use crate::router::{Directory, Discovery};
 use crate::sentinels::NAME;
-use crate::{Hosts, Shared, await_result, await_that, is_redis_installed};
+use crate::{Hosts, await_that, is_redis_installed};
 
 pub(crate) const SERVER_PORT: u16 = 6379;
 const METRICS_PORT: u16 = 9121;
@@ -29,8 +28,6 @@ pub(crate) const PLAIN_OFFSET: u16 = 21;
 /// The distance between the ports of two servers on one machine.
 const NEIGHBOUR_OFFSET: u16 = 100;
 const SENTINEL_PORT: u16 = 26379;
-/// Time limits for questions to a process.
-const LIMITS: Limits = Limits::of(Duration::from_secs(5));
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Topology {
@@ -164,9 +161,6 @@ impl Layout {
 pub(crate) struct Deployment {
     hosts: Hosts,
     pub(crate) layout: Layout,
-    /// The hosts that have a process, although a fault may have ended it.
-    pub(crate) nodes: BTreeMap<usize, (Role, Program)>,
-    pub(crate) directory: Shared<Directory>,
 }
 
 impl Deployment {
@@ -184,8 +178,7 @@ impl Deployment {
             let ask = |host, line: &str| deployment.say(host, line).unwrap_or_else(|why| why);
             assemble(deployment.servers().len(), &shares(3), first, ask);
         }
-        let check = || deployment.check_sentinels().and_then(|()| deployment.check_roles());
-        drop(await_result("the servers and Sentinels know each other", check, Result::is_ok));
+        deployment.await_agreement();
         Ok(deployment)
     }
 
@@ -217,12 +210,10 @@ impl Deployment {
             (Topology::RedisSentinel, Role::Sentinel) => (role, Program::Other("redis-server".into())),
             _ => (role, layout.program.clone()),
         };
-        let deployment = Deployment {
-            hosts: Hosts::on_machines(lan, layout.has_names),
-            nodes: roles.into_iter().map(node).enumerate().collect(),
-            layout,
-            directory: Directory::new(topology.discovery(), Vec::new()).into(),
-        };
+        let mut hosts = Hosts::on_machines(lan, layout.has_names);
+        hosts.nodes = roles.into_iter().map(node).enumerate().collect();
+        hosts.directory = Directory::new(topology.discovery(), Vec::new()).into();
+        let deployment = Deployment { hosts, layout };
         deployment.tell_clients(0);
         deployment.publish_names();
         Ok(deployment)
@@ -256,21 +247,9 @@ impl Deployment {
         self.directory.lock().seeds = seeds.into_iter().map(|host| self.address(host)).collect();
     }
 
-    pub(crate) fn role(&self, host: usize) -> Role {
-        self.nodes.get(&host).map_or(Role::Separate, |(role, _)| *role)
-    }
-
     /// The hosts that have a process.
     pub(crate) fn all(&self) -> Vec<usize> {
         self.nodes.keys().copied().collect()
-    }
-
-    pub(crate) fn servers(&self) -> Vec<usize> {
-        self.nodes.keys().copied().filter(|host| self.role(*host) == Role::Server).collect()
-    }
-
-    pub(crate) fn sentinels(&self) -> Vec<usize> {
-        self.nodes.keys().copied().filter(|host| self.role(*host) == Role::Sentinel).collect()
     }
 
     /// The host on which only clients run.
@@ -318,11 +297,6 @@ impl Deployment {
         Vec::from_iter(hosts.iter().map(|host| self.endpoint(*host))).join(" ")
     }
 
-    /// The directory with a process's data. Its configuration is elsewhere.
-    pub(crate) fn data(&self, host: usize) -> PathBuf {
-        self[host].directory().to_owned()
-    }
-
     /// The configuration file of a host's process.
     pub(crate) fn file(&self, host: usize) -> PathBuf {
         self.path(&format!("host{host}.conf"))
@@ -334,9 +308,9 @@ impl Deployment {
             self.add_disk(host);
         }
         self.note(format!("mkdir -p data{host}"));
-        fs::create_dir_all(self.data(host)).expect("the directory can be created");
+        fs::create_dir_all(self[host].directory()).expect("the directory can be created");
         let own = self.address(host);
-        let directory = self.data(host);
+        let directory = self[host].directory();
         let layout = &self.layout;
         let mut text =
             format!("port {}\nbind {}\nprotected-mode no\ndir {}\n", own.port(), own.ip(), directory.display());
@@ -420,36 +394,17 @@ impl Deployment {
         await_that("a process answers", || self.call(host, &["PING"]).is_some());
     }
 
-    /// Connects to a process from its own host, which no partition prevents. `None` if it does not answer.
-    pub(crate) fn with_client<R: Send>(
-        &self,
-        host: usize,
-        work: impl FnOnce(&mut Client) -> io::Result<R> + Send,
-    ) -> Option<R> {
-        let directory = self.directory.get();
-        let address = self.address(host);
-        let connect = if self.role(host) == Role::Sentinel { Directory::connect_sentinel } else { Directory::connect };
-        self.within(host, || work(&mut connect(&directory, address, LIMITS)?)).ok()
-    }
-
-    pub(crate) fn call(&self, host: usize, words: &[&str]) -> Option<Reply> {
-        self.with_client(host, |client| client.call(words))
-    }
-
-    /// Sends the words of `line`, and returns the text of the reply, or the error.
-    pub(crate) fn say(&self, host: usize, line: &str) -> Result<String, String> {
-        self.say_words(host, &line.split(' ').collect::<Vec<_>>())
-    }
-
-    pub(crate) fn say_words(&self, host: usize, words: &[&str]) -> Result<String, String> {
-        let reply = self.call(host, words).ok_or_else(|| format!("host {host} does not answer"))?;
-        match reply.error() {
-            Some(error) => Err(format!("host {host} answers {} with {error}", words.join(" "))),
-            None => Ok(text(reply).unwrap_or_default()),
+    /// Checks that all servers are in a sync set if writes are durable. A replica that was silent repeatedly has to wait for that.
+    pub(crate) fn check_sync_sets(&self) -> Result<(), String> {
+        let members = |host| self.info(host, "INFO replication").number("sync_repl_members");
+        let count = || self.primaries().into_iter().filter_map(members).sum::<i64>();
+        match self.layout.is_durable.then(count).filter(|count| *count != self.servers().len() as i64) {
+            Some(count) => Err(format!("{count} of {} servers are in a sync set", self.servers().len())),
+            None => Ok(()),
         }
     }
 
-    /// Like [`Deployment::say`], for a command that changes something. It gets an entry in the journal.
+    /// Like [`Hosts::say`], for a command that changes something. It gets an entry in the journal.
     pub(crate) fn order(&self, host: usize, line: &str) -> Result<(), String> {
         self.order_words(host, &line.split(' ').collect::<Vec<_>>())
     }

@@ -84,12 +84,10 @@ impl Hosts {
     /// Like [`Server::write_keys`], and waits until all replicas have the keys.
     pub fn write(&self, numbers: Range<usize>) {
         self.node(self.hosts()[0]).write_keys(numbers);
-        for replica in self.running() {
-            let port = replica.info("master_port");
-            let Some(primary) = self.running().find(|node| node.port().to_string() == port) else { continue };
-            let offset = |node: &Server| node.info("master_repl_offset").parse::<u64>().unwrap_or(0);
-            let written = offset(primary);
-            await_data("the replica has the keys", || offset(replica) >= written);
+        for replica in self.hosts() {
+            let Some(primary) = self.server_at("localhost", &self[replica].info("master_port")) else { continue };
+            let written = self.offset(primary);
+            await_data("the replica has the keys", || self.offset(replica) >= written);
         }
     }
 

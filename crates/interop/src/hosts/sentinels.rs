@@ -9,23 +9,6 @@ pub const NAME: &str = "mymaster";
 /// Lines with which Sentinels fail over within seconds. Those of Redis would take half a minute.
 pub const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
 
-/// Checks that a Sentinel knows all other Sentinels and all replicas, and has no doubt about the primary. `field` reads its reply to
-/// SENTINEL MASTER.
-pub(crate) fn check_view(
-    sentinels: usize,
-    servers: usize,
-    field: impl Fn(&str) -> Option<String>,
-) -> Result<(), String> {
-    let [others, replicas] = [sentinels, servers].map(|count| (count - 1).to_string());
-    for (name, wanted) in [("num-other-sentinels", &*others), ("num-slaves", &replicas), ("flags", "master")] {
-        let found = field(name);
-        if found.as_deref() != Some(wanted) {
-            return Err(format!("has {name} {found:?} instead of {wanted}"));
-        }
-    }
-    Ok(())
-}
-
 /// Questions to a Sentinel.
 impl Server {
     /// The port of the primary that this Sentinel names.

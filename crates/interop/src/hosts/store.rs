@@ -221,7 +221,7 @@ impl Hosts {
         await_that(&format!("the deployment is healthy, with {wanted}"), || is_healthy(&self.status(), wanted));
     }
 
-    pub(super) fn role(&self, host: usize) -> String {
+    pub(super) fn reply_to_role(&self, host: usize) -> String {
         if self.has_tls() { self.ask(host, 6380, "role") } else { self.client_at(host, 6380).info("role") }
     }
 

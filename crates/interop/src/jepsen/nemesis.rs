@@ -53,11 +53,12 @@ pub(super) enum Kind {
 pub(super) fn await_whole(deployment: &Deployment) -> Result<(), String> {
     let accepts = |host| deployment.say(host, "SET test works").is_ok();
     let takes_writes = || deployment.layout.topology.is_cluster() || deployment.primaries().into_iter().all(accepts);
+    let check = || deployment.check_roles().and_then(|_| deployment.check_sync_sets());
     let mut since = None;
     let is_whole = comes_true(|| {
         // The questions must not take the processor from the servers.
         std::thread::sleep(Duration::from_millis(100));
-        if deployment.check_shards().is_err() || !takes_writes() {
+        if check().is_err() || !takes_writes() {
             since = None;
             return false;
         }
@@ -69,7 +70,7 @@ pub(super) fn await_whole(deployment: &Deployment) -> Result<(), String> {
     for server in deployment.iter() {
         show_log(&server.address().to_string(), &server.log());
     }
-    Err(format!("{MISSED_DEADLINE}no server leads all others and takes writes: {:?}", deployment.check_shards()))
+    Err(format!("{MISSED_DEADLINE}no server leads all others and takes writes: {:?}", check()))
 }
 
 pub(super) struct Nemesis<'a> {

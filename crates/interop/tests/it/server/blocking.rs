@@ -13,7 +13,7 @@ fn block(client: &mut Client, line: &str, watcher: &mut Client) {
     await_blocked(watcher, 1);
 }
 
-fn await_blocked(watcher: &mut Client, count: usize) {
+pub(super) fn await_blocked(watcher: &mut Client, count: usize) {
     let wanted = format!("blocked_clients:{count}\r\n");
     await_data(&format!("{count} clients are blocked"), || watcher.ask("INFO clients").contains(&wanted));
 }

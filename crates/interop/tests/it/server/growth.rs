@@ -7,7 +7,9 @@ use std::ops::Range;
 
 use quorate_client::Client;
 use quorate_interop::peers::has_program;
-use quorate_interop::{Server, Talk, await_that, field, skip_unless};
+use quorate_interop::{Server, Talk, skip_unless};
+
+use super::blocking::await_blocked;
 
 /// The most that ten times the size may multiply the cost of a request by. A tree grows by a few levels.
 const GROWTH_MAX: f64 = 1.85;
@@ -89,17 +91,11 @@ impl Meter {
         let mut others = Vec::new();
         let grow = |meter: &mut Meter, numbers: Range<usize>| {
             others.extend(numbers.map(|number| meter.server.begin(each(number..number + 1, entry).trim_end())));
-            meter.await_blocked(others.len());
+            await_blocked(&mut meter.client, others.len());
         };
         self.compare(list, 30, grow, probe);
         drop(others);
-        self.await_blocked(0);
-    }
-
-    fn await_blocked(&mut self, count: usize) {
-        await_that("the clients are blocked", || {
-            field(&self.client.ask("INFO clients"), "blocked_clients") == count.to_string()
-        });
+        await_blocked(&mut self.client, 0);
     }
 }
 
