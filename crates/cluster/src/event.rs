@@ -84,7 +84,7 @@ pub enum Event {
     ManualCanStart,
     #[error("Manual failover timed out.")]
     ManualTimedOut,
-    #[error("Manual failover aborted: replica {0} has failed or restarted.")]
+    #[error("Manual failover aborted: the process of replica {0} has ended.")]
     ManualSuccessorLost(NodeId),
     #[error("Migrating to orphaned master {to}")]
     Migrating { to: NodeId },

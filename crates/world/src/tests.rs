@@ -120,7 +120,6 @@ mod passing {
             assert_eq!(verdict, Ok(()), "{story}");
         };
         passes(Plan::profile, 7_000_244, "a deaf primary extends its log during the election");
-        passes(Plan::broken_handover, 407, "two replicas split the votes in each attempt");
         passes(Plan::profile, 7_000_961, "a candidate stands with an outdated membership");
         passes(Plan::hosts, 7_000_883, "the cause of a resignation passes");
         passes(Plan::cut_primary, 7_000_040, "witnesses keep a separated primary open");

@@ -514,6 +514,25 @@ mod tests {
     use crate::{NodeFlags, Output, Slots};
 
     #[test]
+    fn only_the_best_replica_asks_again_at_once_after_split_votes() {
+        for (rival_offset, asks_again) in [(9, true), (11, false)] {
+            let config = Config { is_durable: true, quick_failover: true, ..Config::default() };
+            let mut cluster = started(config, vec![replica(1, 2), primary(2, 1, Slots::all()), replica(3, 2)]);
+            cluster.status.is_member = true;
+            cluster.status.has_data = true;
+            cluster.status.linked_at = Some(cluster.now.mono);
+            cluster.status.offset = 10;
+            cluster.on_fail(id(2), id(2));
+            cluster.begin_asking(FIRST_VOTE_WAIT);
+            let first_epoch = cluster.current_epoch;
+            cluster.node_mut(id(3)).offset = CopyEnd::new(rival_offset);
+            cluster.now.mono = cluster.now.mono + FIRST_VOTE_WAIT + OFFSET_COMPARISON;
+            cluster.tend_election();
+            assert_eq!(cluster.current_epoch > first_epoch, asks_again);
+        }
+    }
+
+    #[test]
     fn a_node_that_became_a_replica_just_now_gets_a_vote() {
         let ours = Slots::of_range(0, 8000);
         let theirs = Slots::of_range(8001, 16383);

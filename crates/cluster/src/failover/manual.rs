@@ -12,7 +12,8 @@
 //! all. Both nodes give up after a while, and the primary allows writes again.
 //!
 //! A replica that fails meanwhile may have won its election, and may return. Writes that the primary has acknowledged since would then
-//! be lost, so it waits out its time, as Redis does. With durable writes the sync set prevents that loss, and the primary doesn't wait.
+//! be lost, so it waits out its time, as Redis does. With durable writes the sync set prevents that loss, and the wait ends with the
+//! replica's process. Silence is not enough: a replica that wakes up would still win, and depose a primary with newer writes.
 
 use quorate_stdx::{CopyEnd, Mono};
 
@@ -167,7 +168,7 @@ impl Cluster {
     /// Continues a manual failover, or gives it up.
     pub(crate) fn tend_manual(&mut self) {
         if self.config.is_durable
-            && let Some(successor) = self.failed_successor()
+            && let Some(successor) = self.ended_successor()
         {
             self.announce(Event::ManualSuccessorLost(successor));
             self.end_manual();
@@ -188,12 +189,12 @@ impl Cluster {
         }
     }
 
-    /// The replica for which writes are paused, if it is suspected, forgotten, or has restarted since its request.
-    fn failed_successor(&self) -> Option<NodeId> {
+    /// The replica for which writes are paused, if the process that has asked for that has ended.
+    fn ended_successor(&self) -> Option<NodeId> {
         let Manual::Yielding { to, run, .. } = self.manual else { return None };
-        let Some(node) = self.nodes.get(to) else { return Some(to) };
+        let node = self.nodes.get(to)?;
         let has_restarted = node.identity.and_then(|identity| identity.run) != run;
-        (has_restarted || !node.is_fine()).then_some(to)
+        (has_restarted || node.is_gone).then_some(to)
     }
 
     /// Ends a manual failover, successful or not.
@@ -289,15 +290,16 @@ mod tests {
     }
 
     #[test]
-    fn only_durable_writes_go_on_when_the_successor_is_suspected() {
+    fn only_durable_writes_go_on_when_the_process_of_the_successor_has_ended() {
         for is_durable in [false, true] {
             let config = Config { is_durable, ..Config::default() };
             let mut leader = started(config, vec![primary(1, 1, Slots::all()), replica(2, 1), replica(3, 1)]);
             assert!(pauses_for(&mut leader, 2));
-            leader.suspect(&[id(3)]);
+            leader.node_mut(id(3)).is_gone = true;
+            leader.suspect(&[id(2)]);
             leader.tend_manual();
             assert!(leader.is_handing_over());
-            leader.suspect(&[id(2)]);
+            leader.node_mut(id(2)).is_gone = true;
             leader.tend_manual();
             assert_eq!(leader.is_handing_over(), !is_durable);
         }

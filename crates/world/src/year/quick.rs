@@ -99,8 +99,6 @@ impl Year {
 
     fn break_handover(&mut self, primary: usize, successor: usize) -> Result<(), String> {
         let slots = self.slots_at(primary);
-        let node_timeout = self.settings.cluster.as_ref().expect("each member is a node").node_timeout;
-        let node_timeout = node_timeout.as_micros() as u64;
         self.world.pass_some(SECOND)?;
         self.order(successor, Order::Failover);
         let ordered_at = self.world.env.now;
@@ -115,11 +113,14 @@ impl Year {
         match way {
             0 => self.world.stop(successor, Stop::Kill),
             1 => self.world.stop(successor, Stop::Power),
-            2 => self.world.freeze(successor, node_timeout + SECOND),
+            2 => {
+                let time = self.world.draw(12_000) as u64 * MS;
+                self.world.freeze(successor, time);
+            }
             _ => self.world.isolate(&[successor]),
         }
         // Only the end of a process is known at once.
-        let detection = if way == 0 { 0 } else { node_timeout };
+        let detection = if way == 0 { 0 } else { HANDOVER_PAUSE_MAX };
         self.world.pass(detection)?;
         let pause = self.measure_pause(successor, &slots)?;
         // If it has taken over, its failure needs a second failover.
