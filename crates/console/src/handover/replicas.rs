@@ -94,19 +94,23 @@ impl Handover<'_> {
                 self.announce(&target, &words);
                 match Peer::at(target.clone(), self.routes.servers).ask(&words).await {
                     Ok(_) => {
-                        self.await_election(&target).await?;
+                        self.await_election(&target, state.replicas.len()).await?;
                         continue;
                     }
                     Err(failure) if failure.will_pass() => (self.tell)(&format!("{failure}; trying again")),
-                    Err(failure) => return Err(failure.into()),
+                    Err(failure) => match self.judge(&target, &state).await {
+                        // It has ended since the choice, or has taken over for another operator.
+                        Fitness::Syncing | Fitness::Unreachable => (self.tell)(&format!("{failure}; trying again")),
+                        _ => return Err(failure.into()),
+                    },
                 }
             }
             self.wait_for("a replica that is up and linked", RETRY_PAUSE).await;
         }
     }
 
-    /// Waits until the primary is replaced, or the replica's attempt has ended.
-    async fn await_election(&mut self, target: &Address) -> Result<()> {
+    /// Waits until the primary is replaced, or the replica's attempt has ended. The primary had `replica_count` replicas before.
+    async fn await_election(&mut self, target: &Address, replica_count: usize) -> Result<()> {
         self.hold = Hold::Committed(CLUSTER_HOLD);
         let mut until = Instant::now() + ELECTION_ATTEMPT;
         while Instant::now() < until {
@@ -114,7 +118,7 @@ impl Handover<'_> {
             if state.is_replaced() {
                 break;
             }
-            if state.replicas.is_empty() {
+            if state.replicas.len() < replica_count {
                 until = until.min(Instant::now() + PROMOTION_NEWS_WAIT);
             }
             self.wait_for(format!("{target} to receive all writes and to win its election"), LOOK_PAUSE).await;
