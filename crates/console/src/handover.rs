@@ -17,6 +17,7 @@ mod hold;
 mod majority;
 mod peer;
 mod replicas;
+mod second_copy;
 mod sentinels;
 
 use std::sync::atomic::Ordering;
@@ -36,8 +37,8 @@ use self::peer::Peer;
 use crate::options::NodeOptions;
 use crate::signals::{self, INTERRUPTIONS};
 
-/// The exit status if the server is no primary any more, but its cluster needs its vote.
-pub(crate) const VOTE_IS_NEEDED: u8 = 2;
+/// The exit status if the server is no primary any more, but its cluster needs its vote or its copy.
+pub(crate) const STILL_NEEDED: u8 = 2;
 /// The delay between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The time between two looks at a step that is under way.
@@ -55,7 +56,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(10);
                   Exit status:\n  \
                   0   the server can be stopped\n  \
                   1   the handover has failed\n  \
-                  2   the server has nothing more to hand over, but its cluster needs its vote\n  \
+                  2   the server has nothing more to hand over, but its cluster needs its vote or its copy\n  \
                   64  wrong arguments\n\n\
                   Examples:\n  \
                   quorate handover shop/db1                    then stop the server\n  \
@@ -117,11 +118,17 @@ pub(crate) async fn replace(
     let routes = Routes { servers: &logins, sentinels: &logins, needs_coordinator: false };
     let old = Peer::at(server.clone(), &logins);
     let outcome = Handover::new(old.another(), routes, within, tell).finish(interrupted).await?;
-    if majority::needs(old).await {
+    if majority::needs(old.another()).await {
         tell(&format!(
             "{outcome}, but don't stop it yet: too few voters may remain, which stops all writes. See quorate status"
         ));
-        return Ok(VOTE_IS_NEEDED);
+        return Ok(STILL_NEEDED);
+    }
+    if second_copy::needs(old, &logins).await {
+        tell(&format!(
+            "{outcome}, but don't stop it yet: its shard has no other working replica, so writes would wait. See quorate status"
+        ));
+        return Ok(STILL_NEEDED);
     }
     tell(&format!("{outcome}: it can be stopped"));
     Ok(0)

@@ -233,7 +233,7 @@ fn run(directory: &Directory, words: &[&str]) -> Result<()> {
     command.envs(directory.password().map(|password| ("REDISCLI_AUTH", password)));
     let status = command.status().with_context(|| format!("can't run {line}"))?;
     // The removal that follows a handover takes the vote away, or refuses.
-    let has_handed_over = words[0] == "handover" && status.code() == Some(crate::handover::VOTE_IS_NEEDED.into());
+    let has_handed_over = words[0] == "handover" && status.code() == Some(crate::handover::STILL_NEEDED.into());
     ensure!(status.success() || has_handed_over, "{line} has failed");
     Ok(())
 }
