@@ -95,7 +95,7 @@ mod passing {
 
     #[test]
     fn writes_go_on_when_the_successor_fails_in_a_handover() {
-        assert_all_pass(seeds(8), |seed, is_traced| year::play(seed, &Plan::broken_handover(seed), None, is_traced));
+        assert_all_pass(seeds(40), |seed, is_traced| year::play(seed, &Plan::broken_handover(seed), None, is_traced));
     }
 
     #[test]
